@@ -13,7 +13,7 @@ slow_targets=(
 longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/))
   | (binary(services) & test(/^office::year_|::each_promised_snapshot_of_three_years|::twenty_days_after_ransomware/))
   | (binary(services) & test(/::a_busy_file_displaces_no_replaced_content/))
-  | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_a_prune)/))'
+  | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_(a_prune|an_erasure))/))'
 
 fail() { echo "CI: $*" >&2 && exit 1; }
 need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
@@ -24,8 +24,7 @@ build_tested() { cargo build --quiet --locked --workspace --bin p2p-node-tested;
 libraries=${XDG_CACHE_HOME:-$HOME/.cache}/p2p-node/libraries
 save_libraries() {
   mkdir -p "$libraries"
-  rsync -a --delete --exclude='/*/p2p[-_]*' --exclude='/deps/libp2p_'{node,protocol,simulator,tests}'*' \
-    --include='/deps/lib*' --exclude='/deps/*' "$target"/debug/{build,deps,.fingerprint} "$libraries"
+  rsync -a --delete-excluded --exclude='/build/p2p-*' --include=/build --exclude='/*' "$target"/debug/ "$libraries"
 }
 restore_libraries() {
   if [[ -d $libraries && ! -e $target/debug ]]; then

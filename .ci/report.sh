@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Extracts failures and flaky tests from the logs of CI's parts, for the summary that `.ci/run` prints at the end.
 
-# summary LOG: prints the status lines of nextest's summary, which lists only the tests that have failed at least once
-summary() { sed -n '/^ *Summary \[/,$p' "$1" | sed -nE '1d; /s\] /p'; }
+# summary LOG: prints the status lines of each run's summary, which lists only the tests that have failed at least once
+summary() { sed -n '/^ *Summary \[/,/^ *Starting /p' "$1" | sed -n '/^ *Summary \[/d; /s\] /p'; }
 flaky_tests() { summary "$1" | awk '$1 == "FLAKY" { print $(NF - 1), $NF }'; }
 failed_tests() { summary "$1" | awk '$1 != "FLAKY" { print $(NF - 1), $NF }'; }
 

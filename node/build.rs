@@ -17,7 +17,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut build = cc::Build::new();
     build.include(&include).file(include.join("../src/static.c")).opt_level(3).cargo_metadata(false);
     // The same flags as in the build script of `libmimalloc-sys`.
-    build.flags(["-DNDEBUG", "-DMI_DEBUG=0", "-DMI_NO_THP=1", "-Wno-error=date-time", "-ftls-model=initial-exec"]);
+    build.flags([
+        "-DNDEBUG",
+        "-DMI_DEBUG=0",
+        "-DMI_DEFAULT_ALLOW_THP=0",
+        "-DMI_NO_CXX_NEW_HANDLER=1",
+        "-ftls-model=initial-exec",
+    ]);
     // Pages of 16 and 128 KiB, in place of 64 KiB, 512 KiB and 4 MiB.
     build.flags(["-DMI_ARENA_SLICE_SHIFT=14", "-DMI_ENABLE_LARGE_PAGES=0"]);
     // The arena size, in KiB. With pages this small, the page descriptors of a larger arena would not fit in its

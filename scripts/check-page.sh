@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the JavaScript of the dashboard and its tests, and checks the dashboard's JSDoc types. Needs Node.js 18.18 or
+# Lints the JavaScript of the dashboard and its tests, and checks the dashboard's JSDoc types. Needs Node.js 26 or
 # later, and npm. With --install it only installs the tools, including axe-core for the browser tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

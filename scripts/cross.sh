@@ -4,7 +4,7 @@
 #   scripts/cross.sh TARGET COMMAND [ARGUMENT...]    e.g. scripts/cross.sh x86_64-pc-windows-gnu check
 #
 # Targets: x86_64-unknown-linux-musl, aarch64-unknown-linux-musl, x86_64-pc-windows-gnu, aarch64-apple-darwin.
-# Rust for the target comes from rustup, or else conda-forge; Zig comes from pip. Windows needs MinGW-w64 and NASM.
+# Rust for the target comes from rustup, and Zig from pip. Windows needs MinGW-w64 and NASM.
 # Tools are cached in target/cross, and programs are in target/cross/build/TARGET.
 # Exit codes: cargo's, or 2 usage, 3 a tool is missing.
 

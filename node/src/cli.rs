@@ -34,8 +34,10 @@ mod daemon;
 mod diff;
 mod drain;
 mod edit;
+mod erase;
 mod export;
 mod find;
+mod friend;
 mod gc;
 mod get;
 mod history;
@@ -120,7 +122,7 @@ fn normalise_args(args: &[OsString]) -> Vec<OsString> {
                 args.push("--help".into());
             }
             "version" => args[at] = "--version".into(),
-            _ if matches!(word, "network" | "service" | "backup") || word.starts_with('-') => at += 1,
+            _ if matches!(word, "network" | "service" | "backup" | "friend") || word.starts_with('-') => at += 1,
             _ => break,
         }
     }
@@ -221,6 +223,7 @@ fn dispatch(
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
             CliCommand::Diff(arguments) => diff::run(arguments, &client()?, &mut output).await,
             CliCommand::Du(arguments) => space::du(arguments, &client()?, &mut output).await,
+            CliCommand::Erase(arguments) => erase::erase(arguments, &client()?, &mut output).await,
             CliCommand::Forget(arguments) => space::forget(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
@@ -233,6 +236,7 @@ fn dispatch(
             CliCommand::Network(arguments) => network::run(arguments, global, &mut output).await,
             CliCommand::Status(arguments) => status::run(arguments, &client()?, &mut output).await,
             CliCommand::Backup(arguments) => backup::run(arguments, &client()?, &mut output).await,
+            CliCommand::Friend(arguments) => friend::run(arguments, &client()?, &mut output).await,
             CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, &mut output).await,
             CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
             CliCommand::Stop => Ok(stop::run(&client()?).await?),

@@ -26,6 +26,8 @@ mod library;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_api as api;
 #[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_backup as backup;
+#[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_cluster as cluster;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_content as content;

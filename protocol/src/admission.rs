@@ -4,6 +4,7 @@
 //! No network name, protocol or peer is revealed before the proofs of both sides are verified.
 
 mod code;
+mod friend;
 mod handshake;
 mod recovery;
 mod rotation;
@@ -12,6 +13,7 @@ use zeroize::Zeroizing;
 
 pub use self::{
     code::{InvalidCode, JoinCode, JoinEndpoint, MAX_CODE_CHARS, MAX_NAME_BYTES, is_network_name},
+    friend::{FriendCode, FriendTicket, FriendshipSecret},
     handshake::{
         ANSWER_BYTES, EXCHANGE, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties,
         NONCE_BYTES, Nonce, PROOF_BYTES, VERSION,

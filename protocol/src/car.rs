@@ -6,7 +6,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use crate::{Chunk, ChunkRef, Cid, CidError, MAX_CHUNK_BYTES, dag::put_varint};
+use crate::{Chunk, ChunkRef, Cid, CidError, MAX_CHUNK_BYTES, SpelledCid, dag::put_varint};
 
 /// Maximum header size, enough for over a thousand roots.
 const MAX_HEADER_BYTES: u64 = 64 * 1024;
@@ -62,7 +62,7 @@ pub enum CarError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CarItem {
     /// The roots from the header. Always the first item.
-    Roots(Vec<Cid>),
+    Roots(Vec<SpelledCid>),
     /// A block, unverified.
     Block(Cid, Bytes),
 }
@@ -236,17 +236,17 @@ impl<'a> CborReader<'a> {
         bytes.ok_or(CarError::Header("the header is truncated"))
     }
 
-    fn cid(&mut self) -> Result<Cid, CarError> {
+    fn cid(&mut self) -> Result<SpelledCid, CarError> {
         if self.head(TAG)? != CID_TAG {
             return Err(CarError::Header("a root is not a CID"));
         }
         let length = self.head(BYTES)?;
         let [0, address @ ..] = self.bytes(length)? else { return Err(CarError::Header("a root is not a CID")) };
-        Cid::from_bytes(address).map_err(CarError::Root)
+        SpelledCid::from_bytes(address).map_err(CarError::Root)
     }
 }
 
-fn read_header(bytes: &[u8]) -> Result<Vec<Cid>, CarError> {
+fn read_header(bytes: &[u8]) -> Result<Vec<SpelledCid>, CarError> {
     let (mut cbor, mut roots, mut version) = (CborReader(bytes), Vec::new(), None);
     for _ in 0..cbor.head(MAP)? {
         let length = cbor.head(TEXT)?;
@@ -269,6 +269,11 @@ fn read_header(bytes: &[u8]) -> Result<Vec<Cid>, CarError> {
 
 /// Encodes the CARv1 header for `roots`.
 pub fn header(roots: &[Cid]) -> Vec<u8> {
+    spelled_header(&Vec::from_iter(roots.iter().copied().map(SpelledCid::from)))
+}
+
+/// Like [`header`], for roots that may be CIDv0.
+pub fn spelled_header(roots: &[SpelledCid]) -> Vec<u8> {
     let mut header = vec![MAP << 5 | 2, TEXT << 5 | 5];
     header.extend_from_slice(b"roots");
     match roots.len() {
@@ -299,9 +304,14 @@ pub fn block_prefix(chunk: &Chunk) -> Vec<u8> {
 
 /// Like [`block_prefix`], for a chunk that has not been fetched.
 pub fn listed_prefix(chunk: ChunkRef) -> Vec<u8> {
-    let address = chunk.cid.to_bytes();
+    spelled_prefix(chunk.cid.into(), chunk.length.into())
+}
+
+/// Like [`block_prefix`], for a block of `length` bytes that is labelled `cid`.
+pub fn spelled_prefix(cid: SpelledCid, length: u64) -> Vec<u8> {
+    let address = cid.to_bytes();
     let mut out = Vec::with_capacity(address.len() + 4);
-    put_varint(&mut out, address.len() as u64 + u64::from(chunk.length));
+    put_varint(&mut out, address.len() as u64 + length);
     out.extend_from_slice(&address);
     out
 }

@@ -16,6 +16,7 @@ mod map;
 mod name;
 mod quotas;
 mod republish;
+mod revision;
 mod shared_name;
 mod signed;
 mod table;
@@ -35,6 +36,7 @@ pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, Signe
 pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
 pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
+pub use revision::Revision;
 pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use signed::decode_ignoring_signature;

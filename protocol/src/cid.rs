@@ -166,6 +166,44 @@ impl Cid {
     }
 }
 
+/// A CID in the version in which an archive or a link has it. Other programs look blocks up by these exact bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SpelledCid {
+    /// The CID.
+    pub cid: Cid,
+    pub(crate) is_v0: bool,
+}
+
+impl SpelledCid {
+    /// Spells `cid` as a CIDv0 if that is `wanted`, and if it can be: for DAG-PB with SHA2-256.
+    pub fn v0_if(cid: Cid, wanted: bool) -> Self {
+        Self { cid, is_v0: wanted && Cid::from_bytes(&cid.hash.to_bytes()) == Ok(cid) }
+    }
+
+    /// Parses a binary CID as [`Cid::from_bytes`] does.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, CidError> {
+        let cid = Cid::from_bytes(bytes)?;
+        Ok(Self { cid, is_v0: bytes == cid.hash.to_bytes() })
+    }
+
+    /// Encodes the CID in its version.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        if self.is_v0 { self.cid.hash.to_bytes().to_vec() } else { self.cid.to_bytes().to_vec() }
+    }
+}
+
+impl From<Cid> for SpelledCid {
+    fn from(cid: Cid) -> Self {
+        Self { cid, is_v0: false }
+    }
+}
+
+impl fmt::Display for SpelledCid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&cid::Cid::try_from(self.to_bytes()).map_err(|_| fmt::Error)?, f)
+    }
+}
+
 /// Parses any kind of CID at the start of `bytes` and returns it with its encoded length.
 fn read_generic(bytes: &[u8]) -> Result<(cid::Cid, usize), CidError> {
     let rest = &mut &*bytes;

@@ -36,9 +36,9 @@ pub use edit_directory::DirectoryEditor;
 pub use error::DagError;
 pub use lookup::{NameLookup, NameLookupState};
 pub use name::{MAX_NAME_BYTES, check_name};
-pub use node::{ChildLink, DagLeaf, DagNode, DirectoryEntry, FilePart, ShardLink, check_leaf, decode, links};
+pub use node::{ChildLink, DagLeaf, DagNode, DirectoryEntry, FilePart, ShardLink, check_leaf, decode, links, v0_links};
 pub(crate) use pb::put_varint;
-pub use walk_chunks::{ChunkStep, ChunkWalker, DagScope, EntityRange};
+pub use walk_chunks::{ChunkChildren, ChunkStep, ChunkVisit, ChunkWalker, DagScope, EntityRange, VisitedChunks};
 pub use walk_directory::{DirectoryWalker, MAX_SHARD_REQUESTS};
 pub use walk_file::{FileStep, FileWalker, MAX_DEPTH, MAX_PENDING_LINKS};
 

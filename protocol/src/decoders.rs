@@ -116,7 +116,7 @@ pub fn archive(bytes: &[u8]) {
     let mut written = Vec::new();
     parts.retain(|part| match part {
         car::CarItem::Roots(roots) => {
-            written.extend(car::header(roots));
+            written.extend(car::spelled_header(roots));
             true
         }
         car::CarItem::Block(cid, bytes) => {

@@ -44,7 +44,7 @@ pub mod two_way;
 pub mod wire;
 
 pub use chunk::{Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES, PackedChunk};
-pub use cid::{Cid, CidError, Codec, HashCode, Multihash};
+pub use cid::{Cid, CidError, Codec, HashCode, Multihash, SpelledCid};
 pub use key::{Distance, Key};
 pub use label::Label;
 pub use libp2p_identity::PeerId;

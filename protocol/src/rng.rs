@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 
 /// A deterministic random generator. Each state machine that needs randomness has its own.

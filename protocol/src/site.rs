@@ -56,7 +56,7 @@ impl TryFrom<String> for Site {
 }
 
 /// A hash of a site's name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SiteId(NonZeroU64);
 
 impl SiteId {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     http::{Response, request},
@@ -102,4 +103,9 @@ pub fn missing_program<'a>(programs: &[&'a str]) -> Option<&'a str> {
 fn find_program(program: &str) -> Option<PathBuf> {
     let directories = std::env::var_os("PATH")?;
     std::env::split_paths(&directories).map(|directory| directory.join(program)).find(|path| path.is_file())
+}
+
+/// Returns the name that restic gives to a file with this `content`.
+pub fn restic_id(content: impl AsRef<[u8]>) -> String {
+    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,7 @@ mod patterns;
 mod pictures;
 mod webdav;
 
-pub use p2p_node::net::fuzz_yamux as yamux;
+pub use p2p_node::{backup::fuzz_friend as friend, net::fuzz_yamux as yamux};
 
 pub use self::{
     database_log::database_log,

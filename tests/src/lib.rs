@@ -22,3 +22,6 @@ pub mod webhook;
 pub fn may_skip() -> bool {
     std::env::var_os("NEXTEST").is_none()
 }
+
+// Only tests use this crate. It is a normal dependency for the features that it enables; see `Cargo.toml`.
+use proptest as _;

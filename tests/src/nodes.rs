@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod clock;
+pub mod erasure;
 pub mod follower;
 mod inventory;
 pub mod machines;

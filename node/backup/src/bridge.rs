@@ -1,6 +1,6 @@
 //! Runs a backup job on a dedicated thread, and lets that thread block on the node's async tasks.
 //!
-//! `rustic_core` blocks, and pulls its input from threads that it starts itself. This work cannot run on the node's
+//! `rustic_core` blocks, and reads its storage from threads that it starts itself. This work cannot run on the node's
 //! blocking pool, whose jobs must never wait for an async task.
 
 #[cfg(feature = "simulated")]
@@ -35,6 +35,12 @@ static ON_IDLE: OnceLock<fn()> = OnceLock::new();
 /// release its per-thread caches. Only the first registration takes effect.
 pub fn on_backup_threads_idle(on_idle: fn()) {
     ON_IDLE.get_or_init(|| on_idle);
+}
+
+/// Returns how many threads a job uses for hashing and encryption. Each holds a pack or a few blobs in memory.
+pub(crate) fn worker_threads() -> usize {
+    const MAX_WORKERS: usize = 4;
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_WORKERS))
 }
 
 /// A handle through which a job's thread runs futures on the async runtime. Cheap to clone.

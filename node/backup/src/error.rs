@@ -6,10 +6,12 @@ use p2p_node_vfs::FsError;
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages document the variants.
 pub enum BackupError {
-    #[error("{0:?} cannot be the name of a backup: use up to 64 letters, digits, spaces, dots and dashes")]
+    #[error("{0:?} cannot be the name of a backup or a friend: use up to 64 letters, digits, spaces, dots and dashes")]
     BadName(String),
     #[error("The target cannot be used: {0}")]
     BadTarget(String),
+    #[error("The code cannot be used: {0}")]
+    BadCode(String),
     #[error("{0} does not specify a remote, so rclone would write to a folder on this machine")]
     NoRemote(String),
     #[error("{target} is inside {place}, so the backup would contain itself or be lost with the files")]
@@ -32,6 +34,10 @@ pub enum BackupError {
     NeedsPassword(String),
     #[error("Wrong password for the repository at {0}")]
     WrongPassword(String),
+    #[error("The recovery code does not open the repository at {0}")]
+    WrongCode(String),
+    #[error("The recovery code is not this network's")]
+    ForeignCode,
     #[error("The repository at {0} is not the one that this backup uses")]
     OtherRepository(String),
     #[error("{target} cannot be used now: {why}")]
@@ -74,6 +80,38 @@ pub enum BackupError {
     NameInUse(String),
     #[error("{0} is intact in this network, and newer than in the backup")]
     NewerHere(String),
+    #[error("This machine has no backup at {0}, so it needs the friend's code")]
+    NeedsCode(String),
+    #[error("A port and addresses apply only to a backup at a friend's")]
+    NotFriend,
+    /// `port` is the one on which this machine listens for the friend.
+    #[error("{target} cannot be used now: there is no connection to your friend's machine")]
+    FriendApart { target: String, port: u16 },
+    #[error("{target} refuses the code: {why}")]
+    CodeRefused { target: String, why: String },
+    #[error("The connection to a friend {0}")]
+    Listen(String),
+    #[error("This machine has no friend called {0}")]
+    UnknownFriend(String),
+    #[error("The new friend {0} needs a size")]
+    NeedsSize(String),
+    #[error("This machine already has the friend {0}")]
+    FriendExists(String),
+    #[error("This machine already has {0} friends")]
+    TooManyFriends(usize),
+    #[error("This machine only relays for {0}, and keeps no backup")]
+    OnlyRelayed(String),
+    #[error("The directory overlaps {0}, which holds another backup")]
+    DirectoryTaken(String),
+    #[error("Some or all of the friend's backup is only in {0}")]
+    NotMoved(String),
+    /// `earliest` is in Unix milliseconds.
+    #[error("Files that {name} deleted after that date have already been freed")]
+    RewindTooFar { name: String, earliest: u64 },
+    #[error("{0} had no backup here on that date")]
+    NothingToRewind(String),
+    #[error("The backup of {0} has not changed since that date, so nothing was rewound")]
+    UnchangedSince(String),
     #[error("cannot use {path}: {why}")]
     Record { path: String, why: String },
     #[error("It was stopped")]
@@ -94,6 +132,7 @@ impl BackupError {
             Self::NotPluggedIn(_)
                 | Self::OtherRepository(_)
                 | Self::Unreachable { .. }
+                | Self::FriendApart { .. }
                 | Self::BadFile { .. }
                 | Self::UnreadableLock(_)
                 | Self::Locked { .. }

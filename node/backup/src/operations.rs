@@ -5,12 +5,14 @@
 
 pub(crate) mod check;
 pub(crate) mod deps;
+pub(crate) mod erase;
 pub(crate) mod folders;
 pub(crate) mod job;
 pub(crate) mod local_files;
 pub(crate) mod moved;
 pub(crate) mod place;
 pub(crate) mod prune;
+pub(crate) mod quota;
 pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod retention;

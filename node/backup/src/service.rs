@@ -1,9 +1,13 @@
 //! Manages the backups that this machine writes, and implements the commands that operate on them.
 
 mod add;
+mod friend_target;
+#[cfg(feature = "simulated")]
+mod intruder;
 mod own_backup;
 mod schedule;
 mod standing;
+mod unlock;
 
 use std::{
     collections::BTreeMap,
@@ -13,17 +17,22 @@ use std::{
 
 use p2p_node_platform::if_found;
 use p2p_node_util::{boxed, io_reason::reason, lock, plain_text::composed, progress::JobProgress};
+use p2p_node_vfs::ErasureWait;
+use rustic_core::repofile::MasterKey;
 use tokio::sync::watch::Sender;
 use zeroize::Zeroizing;
 
 use self::own_backup::OwnBackup;
 pub use self::{
     add::{AddedBackup, NewBackup},
+    friend_target::FriendOptions,
     standing::BackupStanding,
 };
 use crate::{
     bridge::run_job,
     error::{BackupError, Result},
+    friendship::link::FriendLink,
+    keeper::{FriendService, OfferedSpace, SpaceOffer},
     operations::{
         check::{self, CheckOutcome},
         deps::BackupDeps,
@@ -45,17 +54,56 @@ pub struct BackupService {
     /// Held while a backup is added or removed.
     changing: Arc<tokio::sync::Mutex<()>>,
     restoring: Arc<tokio::sync::Mutex<()>>,
+    /// The key of the repository that was restored last, so that a new network can continue that backup with its own
+    /// recovery code alone. It is never saved.
+    restored_key: Arc<Mutex<Option<MasterKey>>>,
+    friends: FriendService,
 }
 
 impl BackupService {
     /// Loads the backups from the data directory and starts their schedules. Blocks.
     pub fn start(deps: BackupDeps) -> Self {
-        let service =
-            Self { deps: Arc::new(deps), backups: Arc::default(), changing: Arc::default(), restoring: Arc::default() };
+        let deps = Arc::new(deps);
+        let service = Self {
+            friends: FriendService::start(deps.clone()),
+            deps,
+            backups: Arc::default(),
+            changing: Arc::default(),
+            restoring: Arc::default(),
+            restored_key: Arc::default(),
+        };
         if let Err(why) = service.resume_all() {
             service.deps.store.unreadable().add_file(&service.deps.directory(), ALL_BACKUPS, reason(&why));
+            return service;
         }
+        let backups = Arc::downgrade(&service.backups);
+        service.deps.fs.past().find_backups_with(move |erasure| {
+            let Some(backups) = backups.upgrade() else { return vec![ErasureWait::Backup] };
+            let wait_of = |backup: &Result<Arc<OwnBackup>>| match backup {
+                Ok(backup) => backup.wait_for(erasure),
+                Err(_) => Some(ErasureWait::Backup),
+            };
+            lock(&backups).values().filter_map(wait_of).collect()
+        });
         service
+    }
+
+    /// Returns the friends whose backups this machine keeps.
+    pub fn friends(&self) -> &FriendService {
+        &self.friends
+    }
+
+    /// Offers space to a friend or changes the offer, and makes a new code.
+    #[boxed]
+    pub async fn offer_space(&self, offer: SpaceOffer) -> Result<OfferedSpace> {
+        let backups = Vec::from_iter(lock(&self.backups).values().flatten().cloned());
+        let own = backups.iter().filter_map(|backup| Some(backup.settings.target.local_path()?.to_owned())).collect();
+        self.friends.offer(offer, own).await
+    }
+
+    /// Closes the connections to all friends. The jobs must have ended, because they remove their locks through them.
+    pub async fn disconnect(&self) {
+        self.deps.links.stop().await;
     }
 
     fn resume_all(&self) -> io::Result<()> {
@@ -69,7 +117,7 @@ impl BackupService {
             match SETTINGS_FILE.load(&path, unreadable) {
                 Ok(Some(settings)) => {
                     let ledger = STATE_FILE.load_readable(&entry.path().join(STATE_FILE.name), unreadable);
-                    self.insert(name, settings, ledger.unwrap_or_default());
+                    self.insert(name, settings, ledger.unwrap_or_default(), None);
                 }
                 // Report the missing settings. An interrupted removal looks the same, but a backup must not be dropped
                 // on that assumption.
@@ -103,7 +151,7 @@ impl BackupService {
         }
     }
 
-    fn insert(&self, name: String, settings: BackupSettings, ledger: BackupLedger) {
+    fn insert(&self, name: String, settings: BackupSettings, ledger: BackupLedger, link: Option<Arc<FriendLink>>) {
         let backup = OwnBackup::new(ConfiguredBackup {
             deps: self.deps.clone(),
             name: name.clone(),
@@ -112,6 +160,7 @@ impl BackupService {
             progress: Sender::default(),
         });
         lock(&self.backups).insert(name, Ok(backup.clone()));
+        friend_target::stay_connected(backup.clone(), link);
         schedule::start(backup);
     }
 
@@ -127,6 +176,15 @@ impl BackupService {
         let running = backup.clone();
         let task = self.deps.tasks.task(async move { running.run().await });
         backup.showing(progress, task).await.ok().flatten().unwrap_or(Err(BackupError::Stopped))
+    }
+
+    /// Runs the backups that have an erasure to carry out. One that fails reports that itself, and is retried.
+    #[boxed]
+    pub async fn erase_due(&self, progress: &Sender<JobProgress>) {
+        let backups = Vec::from_iter(lock(&self.backups).values().flatten().cloned());
+        for backup in backups.into_iter().filter(|backup| backup.has_erasure_due()) {
+            let _shown_in_the_status = self.run(&backup.name, progress).await;
+        }
     }
 
     /// Reads back a whole backup. Fails with [`BackupError::Damaged`] unless it is intact.
@@ -170,14 +228,18 @@ impl BackupService {
     pub async fn restore(
         &self,
         options: BackupRestoreOptions,
+        friend: &FriendOptions,
         progress: Sender<JobProgress>,
     ) -> Result<Vec<RestoredName>> {
         let turn = self.restoring.clone().lock_owned().await;
+        let (keeper, _link) = self.reach_keeper(&options.target, friend).await?.unzip();
         let deps = self.deps.clone();
         let work = move |bridge| {
             let _turn = turn;
-            restore::restore(&deps, &bridge, &options, &progress)
+            restore::restore(&deps, &bridge, &options, keeper, &progress)
         };
-        run_job(&self.deps.tasks, work).await
+        let (restored, key) = run_job(&self.deps.tasks, work).await?;
+        *lock(&self.restored_key) = Some(key);
+        Ok(restored)
     }
 }

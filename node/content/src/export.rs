@@ -3,7 +3,7 @@
 //! `get` writes into a *partial*, a temporary file or directory beside the target ([`target`]). Chunks are written
 //! concurrently and out of order ([`mod@file`], [`tree`]); the partial is then synced and renamed. Data left by an
 //! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
-//! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`].
+//! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`](crate::read_ahead).
 //!
 //! A `get` keeps a [`footprint`] of what it wrote. The next `get` compares the target with that footprint ([`survey`]),
 //! writes only the differences into the partial ([`reuse`]), and moves them into the target ([`update`], or [`replace`]
@@ -20,7 +20,6 @@ mod modes;
 mod names;
 mod open_databases;
 mod ownership;
-mod read_ahead;
 mod replace;
 mod reuse;
 mod space;
@@ -33,6 +32,7 @@ mod update;
 mod wanted;
 mod writer;
 
+use crate::read_ahead::{ReadAheadWindow, ReadBudget, ReadLease};
 use std::{
     collections::BTreeMap,
     io,
@@ -60,20 +60,19 @@ use p2p_protocol::{
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::cat::stream_whole;
 pub use self::{
     car::CarOptions,
     disk_sources::DiskSources,
     error::ExportError,
     logs::{ReferencedLog, ReferencedLogs},
     names::NameRules,
-    read_ahead::{ReadAheadWindow, ReadLease},
     target::OverwritePolicy,
     writer::ContentWriter,
 };
 use self::{
     footprint::Footprint,
     modes::ModePolicy,
-    read_ahead::ReadBudget,
     reuse::{ExistingFile, FileComparison},
     target::{ExportTarget, FinishedPartial, TargetSpec},
     tree::FirstNames,
@@ -158,7 +157,7 @@ pub struct ExportService {
 impl ExportService {
     /// Creates the service. `scratch` is a directory for data that does not fit in memory.
     pub fn new(inspect: Inspect, scratch: PathBuf, footprints: Option<PathBuf>, blocking: BlockingPool) -> Self {
-        Self { inspect, scratch, footprints, blocking, budget: ReadBudget::default() }
+        Self { budget: inspect.walker.budget.clone(), inspect, scratch, footprints, blocking }
     }
 
     /// Returns this node's directory for [`GetOptions::footprints`].
@@ -213,6 +212,7 @@ impl ExportService {
             let (spec, options, scratch) = (TargetSpec::of(&resolved), options.clone(), self.scratch.clone());
             self.blocking.run(move || target::check_data_dir(&spec, &options, &scratch)).await??;
         }
+        let resolved = resolved.streaming();
         write(resolved, options, &self.scratch, tree::MAX_WRITTEN_ENTRIES, progress, &self.blocking, &self.budget).await
     }
 
@@ -224,11 +224,13 @@ impl ExportService {
     /// Fails for a directory or a symbolic link.
     pub fn read(
         &self,
-        resolved: ResolvedNode,
+        mut resolved: ResolvedNode,
         reference: &str,
         offset: u64,
         length: Option<u64>,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        let rest = resolved.node().file_size().unwrap_or(0).saturating_sub(offset);
+        resolved.source = resolved.source.streaming(length.map_or(rest, |length| length.min(rest)));
         cat::stream(resolved, reference, offset, length, &self.budget, None)
     }
 
@@ -243,7 +245,14 @@ impl ExportService {
         reference: &str,
         sources: DiskSources,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        cat::stream(resolved, reference, 0, None, &self.budget, Some((sources.into(), self.blocking.clone())))
+        cat::stream(
+            resolved.streaming(),
+            reference,
+            0,
+            None,
+            &self.budget,
+            Some((sources.into(), self.blocking.clone())),
+        )
     }
 
     /// Streams the selected part of a resolved DAG as a CAR. `reference` names it in errors. Dropping the stream
@@ -258,7 +267,7 @@ impl ExportService {
         reference: &str,
         spec: CarOptions,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        car::stream(resolved, reference, spec, &self.budget)
+        car::stream(resolved.streaming(), reference, spec, &self.inspect.walker)
     }
 }
 

@@ -18,7 +18,7 @@ use p2p_node_util::{
     progress::JobProgress,
 };
 use p2p_protocol::{
-    Chunk, Cid, MAX_CHUNK_BYTES, PeerId,
+    Chunk, Cid, MAX_CHUNK_BYTES, PeerId, SpelledCid,
     car::{CarError, CarItem, CarReader},
     dag::DagLink,
 };
@@ -79,7 +79,7 @@ pub struct ImportService {
 #[derive(Clone, Debug)]
 pub struct VerifiedCar {
     /// The distinct roots, in header order.
-    pub roots: Vec<Cid>,
+    pub roots: Vec<SpelledCid>,
     shown: String,
     blocks: Arc<SpooledBlocks>,
     import: ImportService,
@@ -106,7 +106,7 @@ fn digest_prefix(cid: &Cid) -> [u8; 16] {
 struct CarSpooler {
     shown: String,
     reader: CarReader,
-    roots: Vec<Cid>,
+    roots: Vec<SpelledCid>,
     file: io::BufWriter<File>,
     offsets: Vec<SpoolOffset>,
     end: u64,
@@ -193,7 +193,7 @@ impl CarSpooler {
             match part {
                 CarItem::Roots(roots) => {
                     for root in roots {
-                        if !self.roots.contains(&root) {
+                        if self.roots.iter().all(|known| known.cid != root.cid) {
                             self.roots.push(root);
                         }
                         self.check_limit(self.roots.len(), MAX_ROOTS, "roots")?;
@@ -222,7 +222,7 @@ impl CarSpooler {
         if count <= most { Ok(()) } else { Err(ImportError::TooMany { shown: self.shown.clone(), most, what }) }
     }
 
-    fn finish(self) -> Result<(Vec<Cid>, SpooledBlocks)> {
+    fn finish(self) -> Result<(Vec<SpelledCid>, SpooledBlocks)> {
         let Self { shown, reader, roots, file, mut offsets, .. } = self;
         reader.finish().map_err(|why| ImportError::Refused { shown: shown.clone(), why })?;
         let file = file.into_inner().map_err(|why| scratch_error(&shown, why.error()))?;

@@ -19,6 +19,7 @@ mod subtree;
 #[cfg(test)]
 mod tests;
 
+use crate::walk::TreeWalker;
 use std::path::PathBuf;
 
 use futures::{StreamExt as _, stream};
@@ -53,7 +54,7 @@ pub use self::{
     confine::NameFilter,
     error::{ReadError, dag_error, fetch_error},
     lengths::{MAX_PATH_BYTES, check_lengths},
-    level_walk::{child_links, measure_dag},
+    level_walk::{child_links, measure_dag, visit_chunks},
     listing::PublicationChunks,
     lost::{LostFiles, MissingChunks, find_lost_files},
     moment::{DATE_FORMS, Moment, MomentError},
@@ -67,9 +68,8 @@ use crate::distinct_chunks::{DistinctChunks, SortedChunks};
 
 /// Chunks per query: the capacity of one request.
 const BATCH: usize = 1024;
-/// Concurrent chunk fetches during inspection. Inner nodes are small (at most 256 KiB in this program's layout), and
-/// sixteen hide the latency of any link.
-const FETCH_CONCURRENCY: usize = 16;
+/// Concurrent chunk fetches during inspection. Inner nodes are small: at most 256 KiB in this program's layout.
+const FETCH_CONCURRENCY: usize = 64;
 /// Maximum number of listed entries per directory. They are sorted in memory, at about 300 bytes each.
 const MAX_LISTED: usize = 200_000;
 
@@ -108,6 +108,7 @@ pub struct Inspect {
     /// A directory for data that does not fit in memory.
     pub scratch: PathBuf,
     pub blocking: BlockingPool,
+    pub walker: TreeWalker,
 }
 
 impl Inspect {
@@ -308,6 +309,9 @@ pub async fn entries_in_parallel(directory: &ResolvedNode, tasks: &TaskGroup) ->
     const TASKS: usize = 4;
     let reference = directory.label.clone();
     let walker = DirectoryWalker::new(&directory.chunk).map_err(|why| dag_error(&reference, why))?;
+    if walker.is_done() {
+        return walk_entries(walker, &directory.source, &reference).await;
+    }
     let start = |part| {
         let source = directory.source.clone();
         let label = reference.clone();

@@ -14,8 +14,10 @@ pub mod inspect;
 pub mod memory_source;
 pub mod migrate;
 pub mod pin;
+pub mod read_ahead;
 pub mod scan_cache;
 pub mod scanner;
+pub mod walk;
 
 /// Returns the tables and state files of this crate.
 pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {

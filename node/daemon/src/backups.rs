@@ -1,18 +1,20 @@
 //! Implements the `backup` commands, which manage restic repositories outside the network, and builds their reports.
 
+mod errors;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use p2p_node_backup::{
-    BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
-    RestoralKind, RestoredName,
+    BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, FriendOptions, LinkOptions,
+    NewBackup, PruneMode, PruneOutcome, RepositorySecrets, RestoralKind, RestoredName,
 };
-use p2p_node_platform::shell::command;
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{GapKind, SaveGap};
-use p2p_protocol::site::Site;
+use p2p_protocol::{admission::RecoveryCode, site::Site};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
 
+use self::errors::{advise, advise_if_vanished};
 use crate::{
     error::{Error, Result},
     health::{Monitor, backup_lines, known_gaps, with_labels},
@@ -23,10 +25,10 @@ use crate::{
 };
 
 /// The location and credentials of a backup repository, as entered by the user.
-#[derive(Clone, PartialEq, Eq, derive_more::Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, derive_more::Debug, Serialize, Deserialize)]
 #[debug("BackupLocation {{ .. }}")]
 pub struct BackupLocation {
-    /// A directory, `rest:URL` or `rclone:REMOTE`.
+    /// A friend's code, a directory, `rest:URL` or `rclone:REMOTE`.
     pub target: String,
     /// The directory against which a relative `target` is resolved.
     pub directory: PathBuf,
@@ -37,12 +39,37 @@ pub struct BackupLocation {
     /// Trusted certificates in PEM format. The server's certificate must be one of them, or be signed by one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<String>,
+    /// Recovery codes from which the repository's password is derived.
+    #[serde(default)]
+    pub recovery: Vec<String>,
+    /// The network options, if the target is a friend.
+    #[serde(default)]
+    pub link: LinkOptions,
 }
 
 impl BackupLocation {
-    fn parse(&self) -> Result<BackupTarget> {
-        let target = BackupTarget::parse(&self.target, &self.directory)?;
-        Ok(self.login.iter().fold(target, |target, (user, password)| target.with_login(user, password)))
+    /// Returns the target for a pasted friend's code.
+    ///
+    /// # Errors
+    /// Fails if the text is no such code. As a target, it would be taken for a directory.
+    pub fn friend_code(pasted: &str) -> Result<String> {
+        match BackupTarget::parse(pasted, "/".as_ref())? {
+            (_, Some(_)) => Ok(pasted.to_owned()),
+            (_, None) => Err(Error::usage("This is not a friend's code")
+                .hint("your friend gets one under Machines, Offer space to a friend")),
+        }
+    }
+
+    fn parse(&self) -> Result<(BackupTarget, FriendOptions)> {
+        let (target, code) = BackupTarget::parse(&self.target, &self.directory)?;
+        let target = self.login.iter().fold(target, |target, (user, password)| target.with_login(user, password));
+        Ok((target, FriendOptions { code, link: self.link.clone() }))
+    }
+
+    fn secrets(&self) -> Result<RepositorySecrets> {
+        let codes = self.recovery.iter().map(|text| RecoveryCode::parse(text)).collect::<Result<_, _>>();
+        let codes = codes.map_err(|why| Error::usage(format!("The recovery code cannot be used: {why}")))?;
+        Ok(RepositorySecrets { password: self.password.clone().map(Into::into), codes })
     }
 }
 
@@ -76,7 +103,7 @@ impl NodeBackups<'_> {
     /// Creates a repository or takes over an existing one, and starts backing up to it.
     #[boxed]
     pub async fn add(&self, name: String, location: BackupLocation, choices: BackupChoices) -> Result<BackupAccess> {
-        let target = location.parse()?;
+        let (target, friend) = location.parse()?;
         let shown = target.to_string();
         let BackupChoices { every, warn_after, only, site } = choices;
         let only = as_names(&only);
@@ -87,17 +114,22 @@ impl NodeBackups<'_> {
             }
         }
         let new = NewBackup {
-            name,
+            name: name.clone(),
             target,
+            friend,
+            secrets: location.secrets()?,
             certificates: location.certificates,
-            password: location.password.map(Into::into),
             every,
             warn_after,
             only,
             site,
         };
-        let added = self.service.add(new).await?;
+        let added = self.service.add(new).await.map_err(|why| advise_if_vanished(why, &name))?;
+        let recovery_file = if added.has_recovery_code { self.node.status().recovery_file() } else { None };
         Ok(BackupAccess {
+            recoverable: added.has_recovery_code,
+            recovery_file,
+            at_friend: added.is_at_friend,
             name: added.name,
             target: shown,
             password: added.password.map(|password| password.to_string()),
@@ -115,7 +147,7 @@ impl NodeBackups<'_> {
         self.node.fs().check_joined().await?;
         let folders = self.node.status().scan_folders(|_| true).await;
         let mut unsaved = known_gaps(self.node.fs(), &folders, None);
-        let outcome = self.service.run(name, progress).await?;
+        let outcome = self.service.run(name, progress).await.map_err(|why| advise_if_vanished(why, name))?;
         // Read the selection after the run, because only a run detects that a selected folder was renamed.
         let standing = self.service.standings().into_iter().find(|standing| standing.name == *name);
         let only = standing.map(|standing| standing.only).unwrap_or_default();
@@ -161,10 +193,10 @@ impl NodeBackups<'_> {
     pub async fn prune(&self, name: &str, dry_run: bool) -> Result<BackupPruneReport> {
         let name = self.own(name)?.name;
         let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Remove };
-        let PruneOutcome { snapshots, names, kept, awaited, lost, freed_bytes } =
+        let PruneOutcome { snapshots, names, kept, awaited, lost, freed_bytes, is_delayed } =
             self.service.prune(&name, mode).await.map_err(|why| advise(why, &name))?;
         let awaited = with_labels(self.node, &awaited);
-        Ok(BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, dry_run })
+        Ok(BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, delayed: is_delayed, dry_run })
     }
 
     /// Stops updating a backup. The repository on its target is not changed.
@@ -184,12 +216,21 @@ impl NodeBackups<'_> {
         only: Vec<String>,
         progress: Sender<JobProgress>,
     ) -> Result<Vec<BackupRestoreLine>> {
-        let target = location.parse()?;
-        let password = location.password.ok_or_else(|| BackupError::NeedsPassword(target.to_string()))?.into();
+        let (target, friend) = location.parse()?;
+        let secrets = location.secrets()?;
+        if secrets.password.is_none() && secrets.codes.is_empty() {
+            return Err(BackupError::NeedsPassword(target.to_string()).into());
+        }
         let only = as_names(&only);
-        let options = BackupRestoreOptions { target, certificates: location.certificates, password, at, only };
-        let restored = self.service.restore(options, progress).await?;
+        let options = BackupRestoreOptions { target, certificates: location.certificates, secrets, at, only };
+        let restored = self.service.restore(options, &friend, progress).await?;
         Ok(restored.into_iter().map(restore_line).collect())
+    }
+
+    /// Returns the service, for tests that play an intruder.
+    #[cfg(feature = "simulated")]
+    pub fn service(&self) -> &BackupService {
+        self.service
     }
 
     /// Returns the backup `name` if this machine writes it. If another machine writes it, the error names that machine.
@@ -229,24 +270,6 @@ pub(crate) fn unsaved_dates(
         };
         known_gaps(&fs, &sync.list(), None).into_iter().filter(is_missed).map(dated).collect()
     })
-}
-
-/// Converts `why` into a user-facing error, with a hint on what to run on the machine that writes the backup `name`.
-fn advise(why: BackupError, name: &str) -> Error {
-    let [run, prune, verify] = ["backup run {}", "backup prune {}", "backup verify {}"].map(|it| command(it, &[name]));
-    let hint = match why {
-        BackupError::Damaged(_) | BackupError::BadFile { .. } => {
-            format!("run `{run}` to store the lost data again, then `{verify}`")
-        }
-        BackupError::Unmendable(_) => {
-            format!("run `{prune}` to discard the damaged data and keep the rest, then `{verify}`")
-        }
-        BackupError::PasswordChanged(_) => {
-            format!("set the new password with `{}`", command("backup add {} TARGET --password-file FILE", &[name]))
-        }
-        _ => return why.into(),
-    };
-    Error::from(why).hint(hint)
 }
 
 fn vanished_warning(spares: &[PathBuf]) -> Option<String> {
@@ -290,75 +313,5 @@ fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -
             }
         }
         Err(why) => BackupRestoreLine { problem: Some(Error::from(why).to_string()), ..line },
-    }
-}
-
-impl From<BackupError> for Error {
-    fn from(error: BackupError) -> Self {
-        let message = error.to_string();
-        match error {
-            BackupError::Fs(why) => why.into(),
-            BackupError::BadName(_) => Self::usage(message),
-            BackupError::BadTarget(_) => Self::usage(message).hint("use a directory, rest:URL or rclone:REMOTE:PATH"),
-            BackupError::NoRemote(_) => Self::usage(message).hint(
-                "use rclone:REMOTE:PATH, with two colons; if a backup already has this target, run `p2p-node backup \
-                 rm` first",
-            ),
-            BackupError::TargetInside { .. } => Self::refused(message).hint("choose a separate disk or server"),
-            BackupError::Unknown(_) => Self::not_found(message).hint("`p2p-node backup` lists the backups"),
-            BackupError::Exists { .. } => {
-                Self::refused(message).hint("choose another name and target, or run `p2p-node backup rm` first")
-            }
-            BackupError::TooMany(_) => Self::refused(message).hint("run `p2p-node backup rm` for one of them"),
-            BackupError::NotPluggedIn(_) => Self::not_found(message).hint("plug the disk in and mount it there"),
-            BackupError::NoRepository(_) | BackupError::NoSnapshot(_) => Self::not_found(message),
-            BackupError::NotEmpty(_) => Self::refused(message).hint("use a new or empty directory"),
-            BackupError::NeedsPassword(_) => Self::usage(message).hint("pass the password with --password-file"),
-            BackupError::WrongPassword(_) | BackupError::AppendOnly(_) => Self::refused(message),
-            BackupError::Refused { target, .. } if !std::path::Path::new(&target).is_absolute() => {
-                Self::refused(message).hint("check the login and its write permission")
-            }
-            BackupError::Refused { .. } => Self::refused(message).hint(
-                "check that the daemon's user may write there; the packaged service needs \
-                 ReadWritePaths= outside /media and /mnt",
-            ),
-            BackupError::Full { .. } => {
-                Self::refused(message).hint("free some space on the target, or run `p2p-node backup prune`")
-            }
-            BackupError::FullForPrune(_) => {
-                Self::refused(message).hint("move other files off it, or raise its quota; then try again")
-            }
-            BackupError::NoRclone(_) => Self::failed(message).hint("install rclone on the daemon's machine"),
-            BackupError::Locked { .. } | BackupError::StaleLock { .. } => {
-                Self::failed(message).hint("try again later, or run `restic unlock` if that process has exited")
-            }
-            BackupError::NameInUse(_) => Self::refused(message).hint(
-                "it is intact and was not changed. To restore the backup's files too, rename it with `p2p-node mv` \
-                 and restore again",
-            ),
-            BackupError::Untrusted { .. } => {
-                Self::failed(message).hint("if you trust the server, pass its current certificate with --cacert")
-            }
-            BackupError::NewerHere(_) => {
-                Self::refused(message).hint("use --at to restore the older files under a separate name")
-            }
-            BackupError::Redirected { .. } => {
-                Self::refused(message).hint("use the repository's address on that server")
-            }
-            BackupError::UnreadableLock(_) => {
-                Self::failed(message).hint("try again in half an hour, or delete that file")
-            }
-            BackupError::BadFile { .. } => Self::failed(message).hint("try again"),
-            BackupError::Damaged(_)
-            | BackupError::Unmendable(_)
-            | BackupError::PasswordChanged(_)
-            | BackupError::NoConfig(_)
-            | BackupError::OtherRepository(_)
-            | BackupError::Unreachable { .. }
-            | BackupError::LockLost
-            | BackupError::Record { .. }
-            | BackupError::Stopped
-            | BackupError::Internal(_) => Self::failed(message),
-        }
     }
 }

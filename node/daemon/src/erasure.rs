@@ -1,4 +1,4 @@
-//! Overwrites the chunks that `rm --now` or `forget` has freed on any machine, and drops the caches that may hold them.
+//! Overwrites the chunks that `rm --now`, `forget` or `erase` has freed anywhere, and drops the caches that hold them.
 //!
 //! The request travels in the status reports. The chunks are freed like any others, after the grace period.
 
@@ -28,7 +28,7 @@ pub const THUMBNAILS: &str = "thumbnails";
 
 /// Time for a deletion to be indexed here, and for the one that another machine has reported to arrive.
 const SLACK: Duration = Duration::from_secs(10);
-/// Interval between checks while chunks whose grace period has ended cannot be freed yet.
+/// Longest interval between checks while chunks whose grace period has ended cannot be freed yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Bytes of removed chunks that are read in one step.
 const STEP_BYTES: u64 = 16 << 20;
@@ -58,6 +58,7 @@ impl LocalNode {
 
     async fn drop_caches(&self) -> Result<()> {
         OptionFuture::from(self.services().fetch.read_cache().map(ReadCache::clear)).await;
+        self.folders().rewrite_inventories().await;
         let catalogue = self.services().catalogue.clone();
         let data_dir = self.data_dir().to_owned();
         let drop_files = move || {
@@ -93,7 +94,7 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
             if let Err(error) = &erased {
                 tracing::warn!(%error, "deleted data is not overwritten yet");
             }
-            sleep(RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL.min(grace + SLACK)).await;
             is_freed = node.upgrade()?.free_expired().await;
             if is_freed || erased.is_err() {
                 erased = node.upgrade()?.erase_freed().await;

@@ -43,6 +43,8 @@ pub struct FirstRunFacts {
     /// The names that have a single writer (a one-way folder or restic), so that no local folder can be synced with
     /// them.
     pub backups: Vec<String>,
+    /// The labels of the other machines.
+    pub other_labels: Vec<String>,
     /// Why no other machine is connected, if that is known.
     pub alone: Option<String>,
     /// This machine's current role.
@@ -154,6 +156,15 @@ impl FirstRun<'_> {
             has_met,
             folders,
             backups,
+            other_labels: node
+                .status()
+                .facts(None)
+                .status
+                .machines
+                .into_iter()
+                .skip(1)
+                .filter_map(|of| of.label)
+                .collect(),
             alone: node.status().report().alone,
             role: node.role(),
             suggested_role: if suits { MachineRole::Full } else { MachineRole::Light },

@@ -146,6 +146,11 @@ impl From<FsError> for Error {
             FsError::RestoreIntoFolder { reference, folder, machine, .. } => {
                 Self::refused(message).hint(get_into_folder(&reference, folder.as_deref(), &machine))
             }
+            FsError::ErasesWhole(name) => {
+                Self::usage(message).hint(format!("`{}` deletes all of it", command("rm --now {}", &[&name])))
+            }
+            FsError::NothingToConfirm(_) => Self::not_found(message).hint("`p2p-node erase` lists unfinished erasures"),
+            FsError::BeingErased(_) => Self::refused(message).hint("`p2p-node erase` shows what that waits for"),
             FsError::ForgetsOneVersion(_) => {
                 Self::usage(message).hint("use the name without a version, and --before DATE")
             }
@@ -153,7 +158,9 @@ impl From<FsError> for Error {
             FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")
             }
-            FsError::NotEmpty(_) | FsError::AtTop | FsError::InVersion(_) => Self::refused(message),
+            FsError::NotEmpty(_) | FsError::AtTop | FsError::DesktopTrash | FsError::InVersion(_) => {
+                Self::refused(message)
+            }
             FsError::HugeUpload => Self::refused(message),
             FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoSpaceForLogin(_) => {
                 Self::refused(message).hint("ask the owner of the folder")
@@ -253,7 +260,9 @@ impl From<FolderSyncError> for Error {
             FolderSyncError::Nested { .. } => {
                 Self::refused(message).hint("stop syncing one of them with `p2p-node sync --stop`")
             }
-            FolderSyncError::OneWay(_) => Self::usage(message).hint("--only and --undo need --two-way"),
+            FolderSyncError::OneWay(_) => {
+                Self::usage(message).hint("--only needs --two-way, and --undo needs deletions that wait")
+            }
             FolderSyncError::NotOneWay(_) => Self::usage(message).hint("omit --replace and --preserve=false"),
             FolderSyncError::EndsPatterns(_) => FollowUp::DropPatterns.refusal(message),
             FolderSyncError::Differs { .. } => FollowUp::Merge.refusal(message),

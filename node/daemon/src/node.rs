@@ -28,7 +28,7 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt as _;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
-use p2p_node_backup::{BackupDeps, BackupService};
+use p2p_node_backup::{BackupDeps, BackupService, FriendLinks};
 use p2p_node_cluster::{
     copies::{archive, locate::LocateService, read_cache::ReadCache},
     maintenance::{duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation, peer_cache},
@@ -40,7 +40,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_folder::sync::SyncService;
 use p2p_node_net as net;
-use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
+use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address, pair::PairHost};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
@@ -75,13 +75,14 @@ pub use self::{
 use crate::{
     backups::NodeBackups,
     devices::DeviceAccount,
+    friends::NodeFriends,
     health,
     health::Monitor,
     https::HttpsCertificate,
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     report::LoginLine,
-    settings::{DEFAULT_PORT, MachineRole, SettingChange, Settings},
+    settings::{DEFAULT_PORT, MachineRole, Settings},
     shares,
     shares::Shares,
 };
@@ -217,7 +218,7 @@ struct NodeInner {
     /// The settings with which the node was started. They may contain secrets, such as an alert's URL.
     #[debug(skip)]
     settings: Settings,
-    requested_change: watch::Sender<Option<Vec<SettingChange>>>,
+    requested_change: watch::Sender<Option<Box<Settings>>>,
     /// Cancelled to ask the daemon to exit.
     exit: CancellationToken,
     services: Services,
@@ -282,7 +283,8 @@ impl LocalNode {
             download: NonZeroU64::new(settings.download_rate),
         });
         let tuning = net::NetTuning { bandwidth: bandwidth.clone(), ..net::NetTuning::default() };
-        Self::start_on(settings, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning)).await
+        let pairs = PairHost::Real { listen: settings.listen.clone(), bandwidth, multicasts: settings.mdns };
+        Self::start_on(settings, store, rand::random(), pairs, |config| net::start_tuned(config, tuning)).await
     }
 
     /// Starts a complete node on a simulated network and the given store. The data directory must exist, and holds all
@@ -299,14 +301,14 @@ impl LocalNode {
         let connect = |config: net::NetConfig| {
             std::future::ready(Ok(network.start(config.keypair.public().into(), config.keyring)))
         };
-        Self::start_on(settings, store, seed, net::BandwidthLimiter::default(), connect).await
+        Self::start_on(settings, store, seed, PairHost::Simulated, connect).await
     }
 
     async fn start_on<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         mut settings: Settings,
         store: Store,
         seed: u64,
-        bandwidth: net::BandwidthLimiter,
+        pairs: PairHost,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         if settings.ephemeral {
@@ -331,7 +333,7 @@ impl LocalNode {
                 catalogue_sync::record_joining(&store, !alone && !is_founderless_test()).await?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
-            Self::join(&settings, opened, seed, bandwidth, connect).await
+            Self::join(&settings, opened, seed, pairs, connect).await
         };
         let started: Result<Self> = joining.await;
         if started.is_err() {
@@ -345,7 +347,7 @@ impl LocalNode {
         settings: &Settings,
         OpenedDataDir { store, keypair, network_state, known, port }: OpenedDataDir,
         seed: u64,
-        bandwidth: net::BandwidthLimiter,
+        pairs: PairHost,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
@@ -432,11 +434,16 @@ impl LocalNode {
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);
         peer_cache::fill_member_list(services.catalogue.member_list(), &known);
+        if !place.has_battery {
+            services.transfer.allow_lending();
+        }
         // Load the monitor before anything expires entries of the member list, because its saved status reports say
         // which machines are monitored and must be kept.
         let monitor = Monitor::open(settings, &membership, &services, place);
         services.leaving.start(&services.top_tasks).await?;
         upgrade::republish(&services, &keypair, &settings.data_dir).await?;
+        let bandwidth = pairs.bandwidth();
+        let links = Arc::new(FriendLinks::new(pairs, keypair.clone()));
         let name = membership.id().to_owned();
         let (locate, catalogue) = (services.locate.clone(), services.catalogue.clone());
         let duplicate_detector = duplicate_identity::start(
@@ -485,6 +492,7 @@ impl LocalNode {
             scratch: p2p_node_content::ingest::scratch(Some(&settings.data_dir)),
             network_id: membership.id().to_owned(),
             bandwidth: bandwidth.clone(),
+            links,
             tasks: services.top_tasks.clone(),
         });
         let https = HttpsCertificate::start(settings, &services.top_tasks).await;
@@ -578,7 +586,7 @@ impl LocalNode {
         self.inner.services.leaving.say_farewell().await;
         let Services { network, store, locate, .. } = &self.inner.services;
         peer_cache::finish(network, store, locate, &self.inner.network_id).await;
-        driver.stop().await;
+        tokio::join!(driver.stop(), self.inner.backups.disconnect());
         self.inner.monitor.save_at_stop().await;
         let references = self.inner.services.repair.deps().references.clone();
         let saving = tokio::task::spawn_blocking(move || references.save_clock());
@@ -624,6 +632,11 @@ impl LocalNode {
     /// Returns a handle to the backups, which are stored outside the network.
     pub fn backups(&self) -> NodeBackups<'_> {
         NodeBackups { node: self, service: &self.inner.backups }
+    }
+
+    /// Returns a handle to the friends whose backups this machine keeps.
+    pub fn friends(&self) -> NodeFriends<'_> {
+        NodeFriends { backups: &self.inner.backups }
     }
 
     /// Returns the synced folders.

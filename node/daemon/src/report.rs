@@ -5,6 +5,8 @@
 
 mod access;
 mod backups;
+mod erase;
+mod friends;
 mod got;
 mod household;
 mod names;
@@ -27,9 +29,11 @@ pub use self::{
         ShareLine,
     },
     backups::{
-        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
-        BackupVerifyReport,
+        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupQuota, BackupRestoreLine, BackupRunReport,
+        BackupState, BackupVerifyReport,
     },
+    erase::{EraseReport, ErasureLine, ErasureRequestLine, ErasureWait, ErasureWaitLine},
+    friends::{FriendLine, FriendOfferReport, FriendRelayReport, FriendRemoveReport, FriendRewindReport, FriendState},
     household::{
         Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, MachineFolder, MachinePin, RestoreTestReport,
         SiteReport, UnsavedMachine, WhatIfReport,
@@ -674,10 +678,14 @@ pub struct VersionLine {
     /// counting would take too long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<VersionChanges>,
-    /// The path inside the stored folder, if you gave one. `cid`, `kind` and `size` then describe that path.
+    /// If you gave a path inside the stored folder: that path, or the one that the entry had before it was moved.
+    /// `cid`, `kind` and `size` then describe that path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// What happened to `path` in this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<PathEvent>,
+    /// If this version has moved the entry away from `path`: its new path. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
 }

@@ -27,7 +27,6 @@ use std::{
 use p2p_node_store::convert::defaults_to_plain_http;
 use p2p_protocol::placement::PairPolicy;
 
-pub(crate) use self::change::save_changes;
 pub use self::{
     addresses::{ListenSetting, multiaddr, peer_address},
     change::SettingChange,
@@ -86,16 +85,16 @@ impl Settings {
             }
             saved => saved.unwrap_or_default(),
         };
+        Self::of_sources(data_dir, Some(path), [saved, environment, options.clone()])
+    }
+
+    fn of_sources(data_dir: &Path, file: Option<PathBuf>, sources: [GivenSettings; 3]) -> Result<Self> {
         let mut settings = Self::new(data_dir)?;
-        let sources = [&saved, &environment, options];
         for (index, source) in sources.iter().enumerate() {
             source.apply(&mut settings, &sources[index + 1..])?;
         }
-        settings.file = Some(path);
-        settings.overridden = environment.0.keys().chain(options.0.keys()).copied().collect();
-        let overridden = settings.overridden.clone();
-        settings.combine(|key| overridden.contains(key) || saved.0.contains_key(key))?;
-        Ok(settings)
+        settings.combine(|key| sources.iter().any(|source| source.0.contains_key(key)))?;
+        Ok(Self { file, sources, ..settings })
     }
 
     /// Applies the rules that involve several settings, or that depend on whether the user has given one.
@@ -128,8 +127,9 @@ impl Settings {
         let is_own_name = |origin: &HttpOrigin| {
             origin.is_secure() && self.exposed_port().is_some_and(|port| origin.host().ends_with(&format!(":{port}")))
         };
-        self.https_follows_address = !is_given("https") && !self.https && self.http_origin.iter().all(is_own_name);
-        self.follow_address();
+        if !is_given("https") && !self.https && self.http_origin.iter().all(is_own_name) {
+            self.https = self.exposed_port().is_some() && !defaults_to_plain_http(&self.data_dir);
+        }
         Ok(())
     }
 
@@ -141,16 +141,25 @@ impl Settings {
         }
     }
 
-    /// Derives `https` from the dashboard's address, unless something else has decided it.
-    fn follow_address(&mut self) {
-        if self.https_follows_address {
-            self.https = self.exposed_port().is_some() && !defaults_to_plain_http(&self.data_dir);
+    /// Returns the file in which `key` can be changed.
+    ///
+    /// # Errors
+    /// Fails if an option or a variable overrides the file.
+    pub fn file_for(&self, key: &str) -> Result<&Path> {
+        let is_overridden = self.sources[1..].iter().any(|source| source.0.contains_key(key));
+        match &self.file {
+            Some(file) if !is_overridden => Ok(file),
+            _ => {
+                let variable = key.to_uppercase().replace('-', "_");
+                Err(Error::refused(format!("This setting is fixed by --{key} or P2P_NODE_{variable}"))
+                    .hint("start the daemon without that option or variable"))
+            }
         }
     }
 
-    /// Returns the file in which `key` can be changed; `None` if an option or a variable overrides it.
-    pub fn file_for(&self, key: &str) -> Option<&Path> {
-        self.file.as_deref().filter(|_| !self.overridden.contains(key))
+    /// Returns whether the user has set `key`, so that it does not have its default.
+    pub fn is_given(&self, key: &str) -> bool {
+        self.sources.iter().any(|source| source.0.contains_key(key))
     }
 
     /// Returns all settings except the data directory and the join code.

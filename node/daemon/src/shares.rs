@@ -231,6 +231,21 @@ impl LocalNode {
         Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), state: GrantState::Ended, ..line })
     }
 
+    /// Returns the ids of the active links with the `chosen` anchors.
+    pub(crate) fn link_ids(&self, chosen: impl Fn(&PathAnchor) -> bool) -> Vec<String> {
+        self.open_links().iter().filter(|(link, _)| chosen(&link.anchor)).map(|(link, _)| id_of(&link.secret)).collect()
+    }
+
+    /// Revokes the links with the `chosen` anchors, which also removes their paths from the table.
+    pub(crate) async fn stop_links(&self, chosen: impl Fn(&PathAnchor) -> bool) -> Result<()> {
+        let stopped = self.shares().table.borrow().stopping(|link| chosen(&link.anchor));
+        if stopped != ShareTable::default() {
+            self.take_shares(stopped).await?;
+            health::tell_all(self).await;
+        }
+        Ok(())
+    }
+
     /// Returns the anchor of the link with this secret, and its expiry time in Unix seconds.
     #[boxed]
     pub async fn shared(&self, secret: &str) -> Option<(PathAnchor, u64)> {

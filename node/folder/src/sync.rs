@@ -33,6 +33,7 @@ pub(crate) mod verify;
 mod view;
 mod worker;
 
+use std::collections::HashSet;
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -307,6 +308,9 @@ pub struct SyncDeps {
     pub batch_limit: BatchLimit,
     /// Each file is compared with the store once per period. Zero disables the verification.
     pub verify_period: Duration,
+    /// The paths of the two-way folders whose next round must [rewrite](SyncService::rewrite_inventories) their
+    /// inventory.
+    pub stale_inventories: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
 impl SyncDeps {
@@ -592,6 +596,16 @@ impl SyncService {
         let verifier = self.verifier(&self.listed_path(path).await)?;
         verifier.scan().await?;
         Ok(verifier.scanned_folder().await)
+    }
+
+    /// Has each two-way folder write a new inventory, because the free pages of the old one have the names of deleted
+    /// files. A folder that cannot be scanned now does so in its next round.
+    #[boxed]
+    pub async fn rewrite_inventories(&self) {
+        for folder in self.list().into_iter().filter(|folder| self.deps.fs.two_way_versions(&folder.name).is_some()) {
+            lock(&self.deps.stale_inventories).insert(folder.path.clone());
+            let _stopped_meanwhile = self.scan(&folder.path).await;
+        }
     }
 
     /// Returns whether the folder at `path`, which is not being scanned, may have unsaved changes. Cancel-safe.

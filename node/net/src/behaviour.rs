@@ -1,6 +1,8 @@
 //! Defines the swarm's `NetworkBehaviour`, and configures its libp2p protocols: Kademlia, gossipsub, mDNS, identify,
 //! relays and connection limits.
 
+#![expect(unreachable_code, reason = "`derive(NetworkBehaviour)` passes on events whose type has no values")]
+
 use std::{num::NonZeroUsize, sync::LazyLock, time::Duration};
 
 use libp2p::{
@@ -18,7 +20,7 @@ use libp2p::{
 };
 
 use super::{
-    NetError, NetTuning,
+    NetError, NetTuning, SwarmScope,
     address_limit::AddressLimit,
     bounded_identify::BoundedIdentify,
     dht::Dht,
@@ -76,7 +78,7 @@ impl Behaviour {
         let local = keypair.public().to_peer_id();
         Ok(Self {
             address_limit: AddressLimit::default(),
-            limits: connection_limits::Behaviour::new(limits()),
+            limits: connection_limits::Behaviour::new(limits(tuning.scope)),
             blocked: allow_block_list::Behaviour::default(),
             unsolicited: UnsolicitedTracker::default(),
             relay_server: reachability::relay_server(local),
@@ -93,7 +95,8 @@ impl Behaviour {
     }
 }
 
-fn limits() -> ConnectionLimits {
+fn limits(scope: SwarmScope) -> ConnectionLimits {
+    let connections = if scope == SwarmScope::Network { 1024 } else { 16 };
     ConnectionLimits::default()
         // Each handshake costs a key exchange. Half-open connections end with the handshake timeout.
         .with_max_pending_incoming(Some(128))
@@ -103,8 +106,8 @@ fn limits() -> ConnectionLimits {
         .with_max_established_per_peer(Some(4))
         // An idle connection takes tens of KiB, so the total stays under 50 MiB. A quarter is reserved for outbound
         // connections, so that inbound connections cannot isolate this node.
-        .with_max_established_incoming(Some(768))
-        .with_max_established(Some(1024))
+        .with_max_established_incoming(Some(connections / 4 * 3))
+        .with_max_established(Some(connections))
 }
 
 fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
@@ -120,12 +123,17 @@ fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
 
 fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Behaviour<ProviderStore>, NetError> {
     let mut config = kad::Config::new(stream_protocol(protocol_name(network, "kad"))?);
+    let stores_records = tuning.scope == SwarmScope::Network;
     config
         // A peer enters the routing table only after identify has shown that it belongs to this network.
         .set_kbucket_inserts(kad::BucketInserts::Manual)
         // The k-buckets are sized so that none fills up in a network that is small enough to be a full mesh.
         .set_kbucket_size(NonZeroUsize::new(tuning.full_mesh.max(20)).unwrap_or(NonZeroUsize::MIN))
-        .set_record_filtering(kad::StoreInserts::Unfiltered)
+        .set_record_filtering(if stores_records {
+            kad::StoreInserts::Unfiltered
+        } else {
+            kad::StoreInserts::FilterBoth
+        })
         .set_replication_interval(None)
         .set_publication_interval(None)
         .set_caching(kad::Caching::Disabled)

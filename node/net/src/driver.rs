@@ -31,7 +31,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, address,
+    COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, SwarmScope, address,
     bans::{BAN_DURATION, BANNED_REASON, Bans},
     behaviour::{Behaviour, BehaviourEvent, established_event},
     dht::Dht,
@@ -94,7 +94,7 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         has_new_subnets: false,
         discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
         reachability: ReachabilityDriver::new(&local, config.relays, membership.is_private()),
-        port_mapper: PortMapper::new(&local, config.mdns),
+        port_mapper: PortMapper::new(&local, config.mdns || tuning.scope == SwarmScope::Pair { multicasts: true }),
         dht: Dht::new(local),
         gossip: Gossip::default(),
         streams: StreamManager::new(control, table_rx.clone()),
@@ -176,7 +176,9 @@ impl SwarmLoop {
                 () = wait_until(publish_at) => self.gossip.publish_queued(&mut self.swarm.behaviour_mut().gossipsub, Instant::now()),
                 () = self.discovery.due() => {}
                 () = self.reachability.due() => {}
-                forwarded = self.port_mapper.next_update() => self.reachability.on_ports_mapped(forwarded),
+                forwarded = self.port_mapper.next_update() => if let Some(forwarded) = forwarded {
+                    self.reachability.on_ports_mapped(forwarded);
+                },
                 () = &mut tick => has_ticked = true,
                 _ = &mut stopping => break,
             }
@@ -515,6 +517,7 @@ impl SwarmLoop {
         for preferred in self.peers.take_preferred() {
             streams::steer(&mut self.swarm.behaviour_mut().streams, &preferred);
         }
+        self.peers.set_awaits_router(self.port_mapper.is_new());
         let complete = self.is_complete();
         self.peers.publish(self.discovery.machine().discovered(), complete);
     }

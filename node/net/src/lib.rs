@@ -25,6 +25,7 @@ pub mod liveness;
 mod mapped_muxer;
 mod mdns;
 mod muxer;
+pub mod pair;
 mod peers;
 mod pending_dials;
 mod ping;
@@ -113,9 +114,23 @@ pub enum TransportKind {
     Memory,
 }
 
-/// Tunable rate limits, timeouts and sizes. Only tests change the timeouts and sizes.
+/// What a swarm connects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SwarmScope {
+    /// All machines of a network.
+    Network,
+    /// A [`pair`] of machines that do not trust each other. It accepts few connections, and stores no DHT records.
+    Pair {
+        /// Whether the router may be searched for by multicast, although mDNS is off.
+        multicasts: bool,
+    },
+}
+
+/// Tunable rate limits, timeouts and sizes.
 #[derive(Clone, Debug)]
 pub struct NetTuning {
+    /// What the swarm connects.
+    pub scope: SwarmScope,
     /// The bandwidth limits for machines outside the local network.
     pub bandwidth: BandwidthLimiter,
     /// Timeout for establishing a connection, including upgrades.
@@ -142,6 +157,7 @@ pub struct NetTuning {
 impl Default for NetTuning {
     fn default() -> Self {
         Self {
+            scope: SwarmScope::Network,
             bandwidth: BandwidthLimiter::default(),
             // Connecting takes three round trips and a key exchange, so this is generous even for a satellite link (a
             // guess).
@@ -196,6 +212,13 @@ pub struct PeerInfo {
     pub liveness: Liveness,
 }
 
+impl PeerInfo {
+    /// Returns whether the peer offers to relay.
+    pub fn is_relay(&self) -> bool {
+        self.protocols.iter().any(|protocol| protocol == libp2p::relay::HOP_PROTOCOL_NAME.as_ref())
+    }
+}
+
 /// A machine of this network that has another protocol number. It is disconnected as soon as it has identified itself,
 /// and is redialled like an offline peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -219,6 +242,8 @@ pub struct PeerTable {
     pub listen: Vec<Multiaddr>,
     /// Configured listen addresses that this machine does not have yet. They are retried every second.
     pub awaited_listen: Vec<Multiaddr>,
+    /// Whether the first request for a port mapping is still unanswered, so that `listen` may gain a public address.
+    pub awaits_router: bool,
     /// Whether the first discovery round is over: bootstrap and remembered peers were dialled, mDNS was queried, and
     /// the Kademlia lookup of this node's own id has finished.
     pub discovered: bool,

@@ -4,6 +4,7 @@
 //! receive each other's connections. Each port is therefore first probed with a plain bind.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
@@ -64,6 +65,20 @@ pub(super) fn plan(listen: &Listen, transport: TransportKind) -> Result<ListenPl
         return plan.without_quic(why);
     }
     Ok(plan)
+}
+
+/// Returns the `addresses`, or the default ones if there are none, each with `port` in place of its own.
+pub(super) fn on_port(addresses: &[Multiaddr], port: u16) -> Vec<Multiaddr> {
+    if addresses.is_empty() {
+        return addresses_for_port(&wildcard_ips(), port);
+    }
+    let with_port = |part| match part {
+        Protocol::Tcp(_) => Protocol::Tcp(port),
+        Protocol::Udp(_) => Protocol::Udp(port),
+        other => other,
+    };
+    let moved = addresses.iter().map(|address| address.iter().map(with_port).collect::<Multiaddr>());
+    Vec::from_iter(BTreeSet::from_iter(moved))
 }
 
 fn free_addresses(listen: &Listen, transport: TransportKind) -> Result<ListenPlan, NetError> {

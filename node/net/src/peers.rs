@@ -384,6 +384,11 @@ impl PeerTracker {
         self.table.awaited_listen = addresses;
     }
 
+    /// Replaces [`PeerTable::awaits_router`].
+    pub fn set_awaits_router(&mut self, awaits: bool) {
+        self.changed |= std::mem::replace(&mut self.table.awaits_router, awaits) != awaits;
+    }
+
     /// Publishes the table if anything changed.
     pub fn publish(&mut self, discovered: bool, complete: bool) {
         if self.table.discovered != discovered || self.table.complete != complete {

@@ -56,6 +56,8 @@ pub(super) struct PortMapper {
     due: Instant,
     /// Expiry of the current mappings.
     expires: Option<Instant>,
+    /// Whether the first request has neither ended nor turned out to be unnecessary.
+    is_new: bool,
 }
 
 impl PortMapper {
@@ -64,7 +66,12 @@ impl PortMapper {
         let [one, two, ..] = Key::from(local).0;
         // The range excludes privileged and ephemeral ports.
         let fallback_port = NonZeroU16::MIN.saturating_add(1023 + u16::from_be_bytes([one, two]) % (32768 - 1024));
-        Self { fallback_port, multicast, request: None, due: Instant::now(), expires: None }
+        Self { fallback_port, multicast, request: None, due: Instant::now(), expires: None, is_new: true }
+    }
+
+    /// Returns whether the outcome of the first request is still unknown.
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// Schedules a new request after an address change, because the router may have changed.
@@ -78,37 +85,42 @@ impl PortMapper {
             return;
         }
         self.due = now + RENEW_INTERVAL;
-        let Some(IpAddr::V4(own)) = address::own_ip().filter(|ip| !is_global(ip) && !ip.is_loopback()) else { return };
-        let mine = |address: &&Multiaddr| address::ip(address) == Some(own.into());
-        let listen: Vec<_> = listen.filter(mine).map(address::without_peer).collect();
-        if !listen.is_empty() {
-            let (fallback_port, multicast) = (self.fallback_port, self.multicast);
-            self.request = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                PortMappings {
-                    addresses: request_mappings(own, &listen, fallback_port, multicast).await,
-                    to: own.into(),
-                }
-            })));
-        }
+        self.request = self.start_request(listen);
+        self.is_new &= self.request.is_some();
     }
 
-    /// Waits for the router's answer. Cancel-safe.
-    pub async fn next_update(&mut self) -> PortMappings {
-        if let Some(request) = &mut self.request {
-            let answer = request.await;
-            self.request = None;
-            let now = Instant::now();
-            match answer {
-                Ok(forwarded) if !forwarded.addresses.is_empty() => {
-                    self.expires = Some(now + LEASE);
-                    return forwarded;
-                }
-                Ok(empty) if self.expires.take_if(|until| *until <= now).is_some() => return empty,
-                // A reply may have been lost, so the mappings stay until they expire.
-                _ => {}
-            }
+    fn start_request<'a>(
+        &self,
+        listen: impl Iterator<Item = &'a Multiaddr>,
+    ) -> Option<AbortOnDropHandle<PortMappings>> {
+        let IpAddr::V4(own) = address::own_ip().filter(|ip| !is_global(ip) && !ip.is_loopback())? else { return None };
+        let mine = |address: &&Multiaddr| address::ip(address) == Some(own.into());
+        let listen: Vec<_> = listen.filter(mine).map(address::without_peer).collect();
+        if listen.is_empty() {
+            return None;
         }
-        pending().await
+        let Self { fallback_port, multicast, .. } = *self;
+        Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            PortMappings { addresses: request_mappings(own, &listen, fallback_port, multicast).await, to: own.into() }
+        })))
+    }
+
+    /// Waits until a request ends, and returns the mappings if they may have changed. Cancel-safe.
+    pub async fn next_update(&mut self) -> Option<PortMappings> {
+        let Some(request) = &mut self.request else { return pending().await };
+        let answer = request.await;
+        self.request = None;
+        self.is_new = false;
+        let now = Instant::now();
+        match answer {
+            Ok(forwarded) if !forwarded.addresses.is_empty() => {
+                self.expires = Some(now + LEASE);
+                Some(forwarded)
+            }
+            Ok(empty) if self.expires.take_if(|until| *until <= now).is_some() => Some(empty),
+            // A reply may have been lost, so the mappings stay until they expire.
+            _ => None,
+        }
     }
 }
 
@@ -187,12 +199,11 @@ async fn upnp(
     let mut gateway = None;
     // Many routers answer only unicast or only multicast searches.
     for to in [SocketAddr::new(router.into(), SSDP.port()), SSDP].into_iter().take(1 + usize::from(multicast)) {
-        let options = SearchOptions {
-            bind_addr: (own, 0).into(),
-            broadcast_address: to,
-            timeout: Some(SEARCH_TIMEOUT),
-            single_search_timeout: Some(SEARCH_TIMEOUT),
-        };
+        let mut options = SearchOptions::default();
+        options.bind_addr = (own, 0).into();
+        options.broadcast_address = to;
+        options.timeout = Some(SEARCH_TIMEOUT);
+        options.single_search_timeout = Some(SEARCH_TIMEOUT);
         gateway = search_gateway(options).await.ok();
         if gateway.is_some() {
             break;

@@ -19,7 +19,7 @@ use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_node_util::{lock, runner};
 use p2p_protocol::{Key, Multihash, wire::version::PROTOCOL};
 pub use pipe::LinkProfile;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -118,6 +118,12 @@ impl SimulatedNetwork {
     /// Creates a wired LAN whose nodes have no links until they are [connected](Self::connect) or look each other up.
     pub fn sparse() -> Self {
         Self::new(1, Topology::Partial { degree: 0 }, LinkProfile::LAN)
+    }
+
+    /// Returns the network of the [`pair`](crate::pair) with this id, which is shared by the whole process.
+    pub fn of_pair(id: &str) -> Self {
+        static PAIRS: Mutex<BTreeMap<String, SimulatedNetwork>> = Mutex::new(BTreeMap::new());
+        lock(&PAIRS).entry(id.to_owned()).or_default().clone()
     }
 
     /// Creates an empty network in which every link has the profile `link`. From then on, a panic in a node's task

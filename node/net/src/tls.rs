@@ -371,7 +371,7 @@ mod tests {
             let mut server = quic::ServerConnection::new(server, quic::Version::V1, vec![0])?;
             let mut hello = Vec::new();
             client.write_hs(&mut hello);
-            server.read_hs(&hello)?;
+            server.read_hs_in_space(&hello, quic::Space::Initial)?;
             let chosen = server.negotiated_cipher_suite().map(|suite| suite.suite());
             assert_eq!(chosen, Some(expected), "{dialler} {listener}");
         }

@@ -59,14 +59,15 @@ pub fn has_vaes_without_avx512() -> bool {
 #[cfg(target_os = "linux")]
 pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
     use rtnetlink::{
-        packet_core::{NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer, NetlinkMessage, ParseableParametrized as _},
+        packet_core::{
+            Emitable as _, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NlasIterator, ParseableParametrized as _,
+        },
         packet_route::{
             AddressFamily, RouteNetlinkMessage,
-            link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage, LinkMessageBuffer},
+            link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage},
         },
-        sys::{Socket, protocols::NETLINK_ROUTE},
+        sys::Socket,
     };
-    const IFLA_LINKINFO: u16 = 18;
     // `Tun` includes tap devices. The other IP tunnels are point-to-point, or have no subnet.
     const TUNNELS: [InfoKind; 6] =
         [InfoKind::Tun, InfoKind::Vxlan, InfoKind::Geneve, InfoKind::Wireguard, InfoKind::GreTap, InfoKind::GreTap6];
@@ -75,19 +76,19 @@ pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
     link.header.index = index;
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
     request.header.flags = NLM_F_REQUEST;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
-    let socket = Socket::new(NETLINK_ROUTE)?;
+    let mut bytes = Vec::new();
+    request.emit(&mut bytes).map_err(io::Error::other)?;
+    let socket = Socket::new(nix::libc::NETLINK_ROUTE)?;
     socket.send(&bytes, 0)?;
     let (reply, _) = socket.recv_from_full()?;
-    let reply = NetlinkBuffer::new_checked(&reply).map_err(io::Error::other)?;
-    if reply.message_type() == NLMSG_ERROR {
+    let reply = NetlinkBuffer::new(&reply).map_err(io::Error::other)?;
+    if reply.message_type() != nix::libc::RTM_NEWLINK {
         return Err(io::Error::other("the kernel does not know the interface"));
     }
-    let link = LinkMessageBuffer::new_checked(reply.payload()).map_err(io::Error::other)?;
-    // Only this attribute is parsed, because the library warns about others that a newer kernel has extended.
-    let Some(info) = link.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == IFLA_LINKINFO) else {
+    let attributes = reply.payload().get(size_of::<nix::libc::ifinfomsg>()..).unwrap_or_default();
+    let mut attributes = NlasIterator::new(attributes).map_err(io::Error::other)?;
+    // Only this attribute is parsed, because the library may reject others that a newer kernel has extended.
+    let Some(info) = attributes.find(|attribute| attribute.kind() == nix::libc::IFLA_LINKINFO) else {
         return Ok(false);
     };
     let info = LinkAttribute::parse_with_param(&info, AddressFamily::Unspec).map_err(io::Error::other)?;

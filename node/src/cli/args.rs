@@ -14,8 +14,10 @@ use super::{
     diff::DiffArgs,
     drain::DrainArgs,
     edit::{MkdirArgs, MvArgs, ReleaseArgs},
+    erase::EraseArgs,
     export::{ExportArgs, ImportArgs},
     find::FindArgs,
+    friend::FriendArgs,
     gc::GcArgs,
     get::GetArgs,
     global::GlobalOptions,
@@ -153,6 +155,9 @@ pub enum CliCommand {
     /// Delete a folder's versions from before a date, to free space
     #[command(after_help = exit_codes(), after_long_help = FORGET)]
     Forget(ForgetArgs),
+    /// Remove a file or subfolder from all history, on all machines and in backups
+    #[command(after_help = exit_codes(), after_long_help = ERASE)]
+    Erase(EraseArgs),
     /// Keep a full copy on this machine for offline use
     #[command(after_help = exit_codes(), after_long_help = PIN)]
     Pin(PinArgs),
@@ -186,6 +191,9 @@ pub enum CliCommand {
     /// Manage encrypted backups of everything, stored outside the network
     #[command(after_help = exit_codes(), after_long_help = BACKUP)]
     Backup(BackupArgs),
+    /// Keep a friend's encrypted backup on this machine
+    #[command(after_help = exit_codes(), after_long_help = FRIEND)]
+    Friend(FriendArgs),
     /// Install or remove the login service
     #[command(after_help = exit_codes(), after_long_help = SERVICE)]
     Service(ServiceArgs),
@@ -253,6 +261,7 @@ For a REST server that needs a login, set RESTIC_REST_USERNAME and RESTIC_REST_P
 Examples:
   p2p-node backup add usb /media/usb/backup      prints a password: keep it off-site
   p2p-node backup add cloud rclone:b2:bucket
+  p2p-node backup add next-door CODE --recovery-file recovery.txt
   p2p-node backup run usb
   p2p-node backup
   p2p-node backup restore /media/usb/backup --password-file password.txt
@@ -260,6 +269,18 @@ Examples:
 Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon; 4 unknown backup, or its disk is \
 not plugged in; 5 the backup is missing files or unsaved changes; 6 wrong password, or the target is full or denies \
 access; 7 some folders were not fully restored.";
+
+const FRIEND: &str = "\
+Your friend passes the code to `p2p-node backup add`. You cannot read their backup, and they cannot see your files or \
+your network. What they delete is kept for 30 days, so an intruder on their side cannot destroy it.
+
+Examples:
+  p2p-node friend add neighbours --size 500G     prints the code
+  p2p-node friend add neighbours                 prints a new code, such as after a fire
+  p2p-node friend
+  p2p-node friend rewind neighbours 2026-05-03
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown friend, or the disk is not plugged in; 6 refused.";
 
 const OPEN: &str = "\
 Starts the daemon in the background if it is not running, and opens the dashboard. Without a display it prints the \
@@ -719,6 +740,19 @@ Examples:
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 done, but too few machines confirmed it; 6 \
 another machine of an open network added it.";
+
+const ERASE: &str = "\
+Deletes the file, and removes it from every version, snapshot, trash and backup, also under its former names. All other \
+files keep their history. On a terminal it asks first. Each other machine does its part after its --trash-period, or \
+when you repeat the command there. Without REF, lists what the unfinished erasures wait for.
+
+Examples:
+  p2p-node erase Documents/passport.jpg
+  p2p-node erase --confirm Documents         agree to what another machine has asked for
+  p2p-node erase                             prints nothing once all erasures are finished
+
+Exit codes: 0 this machine's part is done; 1 failed; 2 usage; 3 no daemon; 4 unknown path; 5 done, but too few machines \
+confirmed it; 6 refused, for example because a one-way folder still has the file.";
 
 const WATCH: &str = "\
 Prints the local time, the event, the name, the size and the machine.

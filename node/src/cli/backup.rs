@@ -43,7 +43,7 @@ pub struct BackupArgs {
 /// The commands of `backup`.
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Set up an encrypted backup of everything to a disk or server; repeat to change its options
+    /// Set up an encrypted backup of everything to a friend, a disk or a server; repeat to change its options
     Add {
         /// Name of the backup
         name: String,
@@ -59,7 +59,7 @@ pub enum BackupCommand {
         /// Back up only this stored folder; may be repeated
         #[arg(long, value_name = "NAME")]
         only: Vec<String>,
-        /// Where the disk or server is, such as office [default: at this machine's site]
+        /// Where the disk or server is, such as office [default: at this machine's site; a friend is its own]
         #[arg(long, value_name = "NAME", value_parser = parse_site)]
         site: Option<Site>,
     },
@@ -123,15 +123,19 @@ struct BackupClient<'a> {
     output: &'a mut Printer,
 }
 
+/// Fails unless the caller is root or the daemon's own user. The daemon would refuse too, but its error names neither
+/// the `action` nor the remedy.
+pub(super) async fn require_owner(client: &ApiClient, action: &str) -> Result<(), Error> {
+    if client.is_remote().await? && !p2p_node_platform::is_superuser() {
+        let refusal = Error::refused(format!("Only root and the daemon's own user can {action}"));
+        return Err(refusal.hint("run this command with sudo"));
+    }
+    Ok(())
+}
+
 pub(super) async fn run(args: BackupArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    if let Some(verb) = args.command.as_ref().and_then(BackupCommand::owners_verb)
-        && client.is_remote().await?
-        && !p2p_node_platform::is_superuser()
-    {
-        // The daemon would refuse this too, but its error names neither the command nor the remedy.
-        return Err(Error::refused(format!("Only root and the daemon's own user can {verb} a backup"))
-            .hint("run this command with sudo")
-            .into());
+    if let Some(verb) = args.command.as_ref().and_then(BackupCommand::owners_verb) {
+        require_owner(client, &format!("{verb} a backup")).await?;
     }
     let mut backups = BackupClient { client, output };
     match args.command {
@@ -141,6 +145,12 @@ pub(super) async fn run(args: BackupArgs, client: &ApiClient, output: &mut Print
             let added = backups.call(&BackupAddRequest { name, location: location.read()?, choices }, "").await?;
             if added.shares_disk {
                 output::warn("the backup is on the same disk as the data directory. Is the backup disk mounted?");
+            }
+            if let Some(file) = &added.recovery_file {
+                output::warn(&format!(
+                    "the recovery code is still in {}, where a fire would destroy it. Keep it off-site, and delete the file",
+                    text::escape(file)
+                ));
             }
             backups.print(&added, words::added)
         }

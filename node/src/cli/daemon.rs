@@ -19,7 +19,7 @@ use p2p_node_daemon::{
     identity::{network::SavedNetwork, web::local_address},
     node,
     node::{LocalNode, NodeError, ReadyInfo},
-    settings::{SettingChange, Settings},
+    settings::Settings,
     system_service,
 };
 use p2p_node_mount::server::MountServer;
@@ -199,7 +199,7 @@ enum StopReason {
     /// The node restarts with a new identity.
     RenewIdentity,
     /// The node restarts with these settings.
-    ChangeSetting(Vec<SettingChange>),
+    ChangeSetting(Box<Settings>),
 }
 
 /// Serves until `stop.stopping`, restarting the node when its network, identity or a setting changes.
@@ -211,14 +211,14 @@ async fn daemon(mut setup: DaemonSetup, stop: ServerShutdown) -> Result<(), CliF
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
-            StopReason::ChangeSetting(changes) => {
-                for change in changes {
-                    change.apply(&mut setup.settings);
-                }
+            StopReason::ChangeSetting(settings) => {
+                setup.settings = *settings;
                 continue;
             }
         };
         let name = network.admission.name().to_owned();
+        // A join code that the daemon was started with would replace the new one.
+        setup.settings.network = None;
         match node::enter_network(&setup.settings.data_dir, network).await {
             Ok(()) => tracing::info!("this machine is joining the network \"{name}\""),
             Err(error) => tracing::warn!("this machine could not change networks: {}", Error::from(error)),

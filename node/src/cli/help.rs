@@ -23,7 +23,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Everyday use", &["open", "status", "sync", "find", "restore"]),
     ("Files", &["cat", "mkdir", "mv", "rm", "pin", "unpin"]),
     ("Access", &["mount", "share", "web"]),
-    ("Versions", &["history", "diff", "conflicts", "du", "forget", "backup"]),
+    ("Versions", &["history", "diff", "conflicts", "du", "forget", "erase", "backup", "friend"]),
     ("Machines", &["service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
 ];
 /// The number of groups that `-h` shows.

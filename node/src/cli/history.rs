@@ -31,7 +31,18 @@ pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Prin
     let versions = call_checked(client, &HistoryRequest { reference: args.reference, brief: false }).await?;
     let mut columns =
         Columns::new(if args.long { &['>', '>', '<', '<', '<', '<', '<'] } else { &['>', '>', '>', '<', '<'] });
-    columns.add_results(versions, if args.long { long_row } else { short_row }, output).await?;
+    // The newest line has the path that was asked for.
+    let asked = std::sync::OnceLock::new();
+    let row = |version: VersionLine| {
+        let asked = asked.get_or_init(|| version.path.clone());
+        let former = version.path.clone().filter(|path| Some(path) != asked.as_ref());
+        let mut row = if args.long { long_row(version) } else { short_row(version) };
+        if let (Some(last), Some(path)) = (row.last_mut(), former) {
+            *last += &format!(", as {}", text::escape(&path));
+        }
+        row
+    };
+    columns.add_results(versions, row, output).await?;
     columns.finish(output)
 }
 
@@ -67,6 +78,9 @@ fn author(version: &VersionLine, machine: String) -> String {
 
 /// Returns what a version changed, such as "2 changed, 6 deleted", and whether it is the current one.
 fn summary(version: &VersionLine) -> String {
+    if let Some(path) = &version.moved_to {
+        return format!("moved to {}", text::escape(path));
+    }
     let counts = version.changes.iter().flat_map(|VersionChanges { added, changed, removed, moved }| {
         [
             (added, PathEvent::Added),

@@ -128,6 +128,10 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
             }
             RemovalScope::Path => fate(&line.until),
         };
+        let state = match &line.moved_to {
+            Some(place) => format!("moved to {}; {state}", text::escape(place)),
+            None => state,
+        };
         let size =
             if line.scope == RemovalScope::Path { size_of_path(line.size, line.kind) } else { human_size(line.size) };
         let mut row = vec![marked_name(&line.name, line.kind), size, local_time::format(&line.updated), state];

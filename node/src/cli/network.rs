@@ -304,7 +304,7 @@ fn remind_of_recovery_code(file: Option<&str>, output: &Printer) {
 }
 
 /// Reads the recovery code from a file, from piped standard input, or from a terminal prompt.
-fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
+pub(super) fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     let mut code = Zeroizing::new(String::with_capacity(MAX_CODE_INPUT as usize));
     let named = file == Some(Path::new("-"));
     if named || file.is_none() && console::is_stdin_piped() {

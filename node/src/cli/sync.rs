@@ -56,7 +56,7 @@ pub struct SyncArgs {
     /// Resume syncing after --pause
     #[arg(long, requires = "path", conflicts_with = "stop")]
     pub resume: bool,
-    /// Restore the files deleted from a two-way folder while their deletion awaits approval
+    /// Restore the files deleted from the folder while their deletion awaits approval
     #[arg(long, requires = "path", conflicts_with_all = ["stop", "confirm", "replace"])]
     pub undo: bool,
     /// Save DIR (a path or stored name) and stop syncing it; its versions are kept
@@ -372,7 +372,7 @@ pub(super) fn describe(line: &SyncLine) -> String {
         text += if line.missing { ". If it is lost, fetch it again:" } else { " If so:" };
         text += &format!(" {}", command("sync --confirm {}", &[&line.path]));
     }
-    if line.two_way && line.state == SyncState::DeletionsWait {
+    if line.state == SyncState::DeletionsWait {
         text += " (if not: --undo)";
     }
     text::escape(&text)

@@ -94,6 +94,7 @@ fn references(command: &mut CliCommand) -> Vec<&mut String> {
         CliCommand::Restore(args) => vec![&mut args.reference],
         CliCommand::Pin(args) => vec![&mut args.reference],
         CliCommand::Forget(args) => vec![&mut args.reference],
+        CliCommand::Erase(args) => args.reference.iter_mut().collect(),
         CliCommand::Diff(args) => [&mut args.old].into_iter().chain(&mut args.new).collect(),
         CliCommand::Ls(args) => args.reference.iter_mut().collect(),
         CliCommand::Find(args) => args.reference.iter_mut().collect(),

@@ -10,8 +10,8 @@
 //! readable. The filler is a pattern rather than zeros, to tell erased records from damaged ones, whose chunks are
 //! fetched again.
 //!
-//! The guarantee covers only chunk payloads in segment files. It excludes values (publications), quarantined copies,
-//! old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
+//! The guarantee covers chunk payloads in segment files, and the values that may name files. It excludes other values,
+//! quarantined copies, old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
 //!
 //! No command reports how many freed bytes are still waiting to be overwritten. Because erasure trusts the index, the
 //! scrub erases the local copy of a chunk if the index loses its entry while the daemon runs.

@@ -423,6 +423,31 @@ impl Store {
         self.submit_records(vec![(key, Some(value))], WriteRequest::LoggedValues).await
     }
 
+    /// Like [`change_records`](Self::change_records), but returns without waiting for the disk. A power cut within the
+    /// next second may undo the changes.
+    pub async fn change_records_lazily(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
+        self.submit_records(changes, WriteRequest::DeferredValues).await
+    }
+
+    /// Returns a number that changes whenever a failing disk has discarded puts to the [outbox](PutTarget::Outbox) that
+    /// had succeeded.
+    pub fn discards(&self) -> u64 {
+        self.inner.shared.discards.load(Ordering::Acquire)
+    }
+
+    /// Syncs the puts to the [outbox](PutTarget::Outbox) that have succeeded, unless they were discarded.
+    pub async fn sync_outbox(&self) -> Result<(), StoreError> {
+        self.submit(WriteRequest::LoggedValues(Vec::new()), 0).await.map(drop)
+    }
+
+    /// Fails unless [`discards`](Self::discards) still returns `before`.
+    pub fn check_discards(&self, before: u64) -> Result<(), StoreError> {
+        if self.discards() == before {
+            return Ok(());
+        }
+        Err(StoreError::io("storing data", std::io::Error::other("the disk failed before the data was synced")))
+    }
+
     /// Removes a record durably, if it exists.
     pub async fn remove_record(&self, key: Bytes) -> Result<(), StoreError> {
         self.change_records(vec![(key, None)]).await

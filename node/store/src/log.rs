@@ -199,21 +199,23 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Discards the records appended since the last successful sync.
+    /// Discards what a failed append has written. If that fails, all unsynced records are discarded.
     fn roll_back(&mut self) {
         if self.active.poisoned {
             return;
         }
         // The truncation is synced, so that a failed record cannot reappear after a later acknowledgement.
-        let truncated = self.active.file.set_length(self.active.synced).and_then(|()| self.active.file.sync());
-        self.active.end = self.active.synced;
-        if let Err(error) = truncated {
-            tracing::warn!(%error, "cannot undo a partial write; starting a new data file");
-            self.active.poisoned = true;
+        match self.active.file.set_length(self.active.end).and_then(|()| self.active.file.sync()) {
+            Ok(()) => self.active.synced = self.active.end,
+            Err(error) => {
+                tracing::warn!(%error, "cannot undo a partial write; starting a new data file");
+                self.active.end = self.active.synced;
+                self.active.poisoned = true;
+            }
         }
     }
 
-    /// Seals the active segment and starts the next.
+    /// Seals the active segment at the end of its synced records, and starts the next.
     pub(super) fn roll_over(&mut self) -> Result<(), StoreError> {
         let ActiveSegment { number, salt, synced, .. } = self.active;
         // The end offset may reach the disk even if sealing fails, so nothing more may be appended.
@@ -316,6 +318,9 @@ impl RecordLog for SegmentLog {
         let total: u64 = records.iter().map(LogRecord::total_bytes).sum();
         let used = self.active.end > SEGMENT_HEADER_BYTES;
         if used && self.active.end + total > self.segment_bytes {
+            if self.active.end > self.active.synced {
+                self.sync()?;
+            }
             self.roll_over()?;
         }
         let head = &mut self.active;

@@ -51,6 +51,7 @@ impl Store {
             live: BTreeMap::new(),
             deletions: BTreeMap::new(),
             backend: None,
+            deferred: None,
         };
         let writer = WriterAccess::Inline(Box::new(Mutex::new(Some(writer))), watch::Sender::new(false));
         Self { inner: Arc::new(StoreInner { shared, writer }) }

@@ -65,7 +65,8 @@ impl StoreWriter {
     /// Returns whether the disk is writable and has space for optional maintenance writes. A failed write would delay
     /// removals.
     fn can_reclaim(&self) -> bool {
-        self.backend.as_ref().is_some_and(|backend| backend.read_only.is_none()) && self.shared.free_on_disk() > 0
+        self.backend.as_ref().is_some_and(|backend| backend.read_only.is_none())
+            && self.shared.recent_free_on_disk() > 0
     }
 
     /// Deletes a sealed segment that has no live records.
@@ -116,7 +117,7 @@ impl StoreWriter {
     /// Returns the sealed segments, oldest first, whose needed records can be read and fit in the free space.
     fn movable(&mut self, except: &BTreeSet<u32>) -> impl Iterator<Item = SegmentUse> {
         let is_read_only = self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some());
-        let free = self.shared.free_on_disk();
+        let free = self.shared.recent_free_on_disk();
         let sealed = self.log.segments().filter(|_| !is_read_only).into_iter().flat_map(|segments| segments.sealed());
         // A segment cannot be read without its salt, so its live records stay in place.
         let readable = sealed.filter(|(number, at)| at.salt.is_some() && !except.contains(number));

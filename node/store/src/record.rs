@@ -6,6 +6,8 @@
 use bytes::Bytes;
 use p2p_protocol::{Chunk, ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
+use crate::erase::is_erased;
+
 /// Size of the header prefix common to all record kinds. It is enough to verify and skip any record.
 pub(super) const COMMON_BYTES: usize = 24;
 /// Header size of a chunk or a chunk deletion.
@@ -126,6 +128,11 @@ impl RecordHeader {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether `body` is that of a value which was erased, because a later record has removed or replaced it.
+    pub(super) fn is_erased_value(self, body: &[u8]) -> bool {
+        matches!(self, Self::Value { key, value: 1.., .. } if is_erased(&body[key..]))
     }
 
     /// Returns the unverified header length from the common prefix in `bytes`, or `None` if no header starts there.

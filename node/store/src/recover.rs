@@ -267,7 +267,7 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
         let recorded = match lost.read_header(location) {
             Some(header @ RecordHeader::Value { .. }) => {
                 let body = lost.read_bytes(location, header.header_bytes(), header.body_bytes());
-                body.and_then(|body| header.value_record(body)).is_some()
+                body.is_some_and(|body| header.is_erased_value(&body) || header.value_record(body).is_some())
             }
             _ => false,
         };

@@ -142,10 +142,14 @@ impl SegmentReplay<'_> {
             RecordHeader::Deletion(entry, reason, _) => changes.drop_chunk(entry, reason)?,
             // Records of a newer version are skipped, and compaction leaves them in place.
             RecordHeader::Unknown { .. } => {}
-            RecordHeader::Value { .. } | RecordHeader::Unset { .. } => match head.value_record(body()?) {
-                Some(record) => changes.add(&record, RecordRef::Log(location))?,
-                None => return Ok(false),
-            },
+            RecordHeader::Value { .. } | RecordHeader::Unset { .. } => {
+                let body = body()?;
+                let is_erased = head.is_erased_value(&body);
+                match head.value_record(body) {
+                    Some(record) => changes.add(&record, RecordRef::Log(location))?,
+                    None => return Ok(is_erased),
+                }
+            }
         }
         Ok(true)
     }

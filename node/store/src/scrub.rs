@@ -14,7 +14,7 @@ use p2p_protocol::{Chunk, ChunkRef, Key, Multihash, compression::compress};
 use tokio::task;
 
 use super::{
-    Store, StoreError, WriterAccess,
+    RecordKind, Store, StoreError, WriterAccess,
     disk::Disk,
     erase::{Eraser, is_erased},
     index::paged,
@@ -242,6 +242,9 @@ impl ScrubReader<'_> {
                     self.payload.resize(payload_bytes as usize, 0);
                     self.scrub_chunk(walk, LogLocation { segment: number, offset }, entry, eraser)?;
                 }
+                SegmentItem::Record { offset, header: header @ RecordHeader::Value { key, .. } } => {
+                    self.erase_dead_value(walk, LogLocation { segment: number, offset }, header, key, eraser)?;
+                }
                 SegmentItem::Record { .. } => {}
                 SegmentItem::Damage { offset, length } => self.suspect_range(number, offset..offset + length)?,
                 SegmentItem::Torn { offset } => {
@@ -293,6 +296,30 @@ impl ScrubReader<'_> {
             && let Some(frame) = compress(&self.payload)
         {
             self.found.compressed.push((location, LogRecord::Chunk(indexed.entry, frame.into())));
+        }
+        Ok(())
+    }
+
+    /// Erases the value at `location` if it may name a file, and the index no longer points to it.
+    fn erase_dead_value(
+        &mut self,
+        walk: &SegmentReader<'_>,
+        location: LogLocation,
+        header: RecordHeader,
+        key_bytes: usize,
+        eraser: &mut Eraser<'_>,
+    ) -> Result<(), StoreError> {
+        let at = location.offset + header.header_bytes();
+        let Ok(body) = walk.read(at, header.body_bytes()) else { return Ok(()) };
+        let (key, value) = body.split_at(key_bytes);
+        if !RecordKind::of(key).is_some_and(RecordKind::names_files) || is_erased(value) {
+            return Ok(());
+        }
+        let indexed = self.shared.with_index(|table| table.value(key))?;
+        let value_bytes = value.len();
+        // A damaged key finds nothing in the index, but its record may be the live one.
+        if indexed.is_none_or(|live| live.location != location) && header.value_record(body).is_some() {
+            eraser.erase(at + key_bytes as u64, value_bytes);
         }
         Ok(())
     }

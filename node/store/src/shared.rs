@@ -62,8 +62,10 @@ pub(super) struct StoreState {
     pub(super) counters: Mutex<ChunkCounters>,
     /// Whether an index recovery is already queued. Prevents duplicate requests.
     pub(super) recovering: AtomicBool,
-    /// Number of committed batches. Each costs two syncs.
+    /// Number of committed batches. Each costs up to two syncs.
     pub(super) batches: AtomicU64,
+    /// How often deferred records were discarded after a failure of the disk.
+    pub(super) discards: AtomicU64,
     pub(super) timings: StoreTimings,
     /// Maximum space for chunks.
     pub(super) capacity_bytes: AtomicU64,
@@ -141,6 +143,7 @@ impl StoreState {
             counters: Mutex::new(counters),
             recovering: AtomicBool::new(false),
             batches: AtomicU64::new(0),
+            discards: AtomicU64::new(0),
             timings: StoreTimings::default(),
             capacity_bytes: AtomicU64::new(0),
             is_light: AtomicBool::new(false),
@@ -316,6 +319,11 @@ impl StoreState {
     /// Returns the free disk space above the reserve, or `u64::MAX` if unknown.
     pub(super) fn free_on_disk(&self) -> u64 {
         self.volume.as_ref().map_or(u64::MAX, |volume| volume.free_above(volume.reserve_bytes))
+    }
+
+    /// Like [`free_on_disk`](Self::free_on_disk), but may reuse a recent result that shows plenty of space.
+    pub(super) fn recent_free_on_disk(&self) -> u64 {
+        self.volume.as_ref().map_or(u64::MAX, StoreVolume::cached_free_bytes)
     }
 
     /// Returns the free disk space above half of the reserve. The other half is for records, index and compaction.

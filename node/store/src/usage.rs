@@ -16,8 +16,9 @@ pub const OUTBOX_BYTES: u64 = 256 * 1024 * 1024;
 pub enum PutTarget {
     /// The put may use only the store's capacity.
     Copies,
-    /// The put may use the store's capacity, or [`OUTBOX_BYTES`] if the capacity is zero. A power cut within the next
-    /// few seconds may lose the entries that the put added to the key table.
+    /// The put may use the store's capacity, or [`OUTBOX_BYTES`] if the capacity is zero. It is durable only once a later
+    /// request of another kind has succeeded, and provided that [`Store::discards`] is unchanged. Even then, a power cut
+    /// within the next few seconds may lose the entries that the put added to the key table.
     Outbox,
     /// The put may exceed the capacity, and use up to half of the reserved disk space. This is for the directories and
     /// manifests that a removal writes, without which a full store could not be emptied. A store with zero capacity has

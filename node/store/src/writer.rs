@@ -2,8 +2,12 @@
 //!
 //! append → fdatasync the segment → apply to the index → flush it → fdatasync its file → acknowledge.
 //!
+//! A batch that has only *deferred* requests is acknowledged without a sync, and the next sync covers it. This lets a
+//! small file and the journal record that follows it share one sync.
+//!
 //! These steps are not pipelined: the writer does not append a batch while the previous batch is being synced.
 
+use crate::index::table::position_write;
 use std::{
     collections::BTreeMap,
     io,
@@ -32,6 +36,9 @@ use super::{
     shutdown_record::{SegmentStats, ShutdownRecord},
     usage::{OUTBOX_BYTES, PutTarget},
 };
+
+/// The log is synced once this many bytes are deferred, so that a later sync is short.
+const MAX_DEFERRED_BYTES: u64 = 4 << 20;
 
 /// The writer's reply to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,6 +74,8 @@ pub(super) enum WriteRequest {
     Values(Vec<(Bytes, Option<Bytes>)>),
     /// Like `Values`, but without syncing the index. After a power cut, the values are replayed from the log's tail.
     LoggedValues(Vec<(Bytes, Option<Bytes>)>),
+    /// Like `Values`, but acknowledged before any sync.
+    DeferredValues(Vec<(Bytes, Option<Bytes>)>),
     /// Mark a chunk as damaged, if it is still at this location.
     Damaged(Multihash, LogLocation),
     /// Drop a damaged value, if it is still at this location.
@@ -94,7 +103,7 @@ impl WriteRequest {
         match self {
             Self::Put(chunk) => chunk.payload().len() as u64,
             Self::PutWith(chunk, ..) => chunk.payload().len() as u64,
-            Self::Values(values) | Self::LoggedValues(values) => {
+            Self::Values(values) | Self::LoggedValues(values) | Self::DeferredValues(values) => {
                 let length = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
                 values.iter().map(length).sum::<usize>() as u64
             }
@@ -113,7 +122,12 @@ impl WriteRequest {
     /// Returns whether this request is part of a journalled write through a drive, for which syncing the log is enough.
     /// A power cut may then leave a chunk without its new key table entry, but never with an outdated one.
     fn is_of_journal(&self) -> bool {
-        matches!(self, Self::LoggedValues(_) | Self::PutWith(_, _, PutTarget::Outbox))
+        matches!(self, Self::LoggedValues(_)) || self.is_deferred()
+    }
+
+    /// Returns whether this request may be acknowledged before the log is synced.
+    pub(super) fn is_deferred(&self) -> bool {
+        matches!(self, Self::DeferredValues(_) | Self::PutWith(_, _, PutTarget::Outbox))
     }
 }
 
@@ -135,6 +149,15 @@ pub(super) struct StoreWriter {
     pub(super) deletions: BTreeMap<u32, u64>,
     /// `None` for an in-memory store.
     pub(super) backend: Option<DiskBackend>,
+    pub(super) deferred: Option<DeferredRecords>,
+}
+
+/// The records that are in the index, but not synced in the log.
+#[derive(Clone, Copy)]
+pub(super) struct DeferredRecords {
+    pub(super) since: Instant,
+    bytes: u64,
+    end: LogPosition,
 }
 
 /// Opens the segments and the index under `root`. For `capacity_bytes` see [`DiskBackend`].
@@ -161,7 +184,8 @@ pub(super) fn open(
     let volume = StoreVolume::new(disk, segments, tuning.reserve_bytes);
     let shared = StoreState::new(recovered.table, recovered.counters, source, health, Some(volume));
     let (live, deletions) = (recovered.live, recovered.deletions);
-    let mut writer = StoreWriter { shared, log: Box::new(log), live, deletions, backend: Some(backend) };
+    let mut writer =
+        StoreWriter { shared, log: Box::new(log), live, deletions, backend: Some(backend), deferred: None };
     writer.log_health();
     writer.update_capacity();
     Ok(writer)
@@ -196,6 +220,7 @@ impl StoreWriter {
         let began = Instant::now();
         self.shared.health().on_write_start(began);
         let outcome = self.try_commit(&operations);
+        self.forget_discarded();
         self.shared
             .health()
             .on_write_end(Instant::now(), outcome.as_ref().err().and_then(WriteFault::from_store_error));
@@ -223,6 +248,39 @@ impl StoreWriter {
         }
     }
 
+    /// Syncs the deferred records, if there are any. Call it before anything that seals or deletes a segment.
+    pub(super) fn sync_deferred(&mut self) {
+        if self.deferred.is_none() {
+            return;
+        }
+        self.shared.health().on_write_start(Instant::now());
+        let fault = self.sync_log().err();
+        self.shared.health().on_write_end(Instant::now(), fault.as_ref().and_then(WriteFault::from_store_error));
+        self.forget_discarded();
+        // After a failure, the records were either discarded or covered by a sync that the log made on its own.
+        self.deferred = None;
+    }
+
+    fn sync_log(&mut self) -> Result<(), StoreError> {
+        let began = Instant::now();
+        let synced = self.log.sync();
+        self.shared.timings.sync.record_since(began);
+        synced.map(|()| self.deferred = None)
+    }
+
+    /// Has the index recovered if a failure of the log has discarded deferred records, which the index still lists.
+    fn forget_discarded(&mut self) {
+        let now = self.log.position();
+        let is_discarded =
+            |deferred: &mut DeferredRecords| deferred.end.segment == now.segment && deferred.end.offset > now.offset;
+        if self.deferred.take_if(is_discarded).is_some() {
+            self.shared.discards.fetch_add(1, Ordering::Release);
+            // If the index is only reopened, whatever is left of these records must be replayed, which rewrites them.
+            let _rebuilt_otherwise = self.shared.with_index(|table| table.index().apply(vec![position_write(&now)]));
+            self.shared.fail_index("the latest writes could not be synced");
+        }
+    }
+
     fn try_commit(&mut self, operations: &[WriteOp]) -> Result<Vec<WriteResult>, StoreError> {
         self.recover_index()?;
         let fault = match &self.backend {
@@ -239,6 +297,9 @@ impl StoreWriter {
         // The index can be rebuilt only after all its handles are dropped.
         drop(table);
         if let Err(StoreError::Index(reason)) = &outcome {
+            if self.deferred.is_some() {
+                self.sync_log()?;
+            }
             self.shared.fail_index(reason);
             self.recover_index()?;
             if let Some(outcomes) = logged {
@@ -274,6 +335,14 @@ impl StoreWriter {
         let BatchPlan { changes: change_set, records, .. } = plan;
         let mut accepted = operations.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
         let needs_index = |request: &WriteRequest| request.change().is_some() || matches!(request, WriteRequest::Flush);
+        let bytes = records.iter().map(LogRecord::total_bytes).sum::<u64>();
+        let deferred_bytes = bytes + self.deferred.map_or(0, |deferred| deferred.bytes);
+        let defers =
+            deferred_bytes <= MAX_DEFERRED_BYTES && operations.iter().all(|operation| operation.request.is_deferred());
+        // Even a batch without records may acknowledge a chunk that an earlier put has deferred.
+        if records.is_empty() && !defers && self.deferred.is_some() {
+            self.sync_log()?;
+        }
         if records.is_empty() && !accepted.any(|(operation, _)| needs_index(&operation.request)) {
             return Ok(outcomes);
         }
@@ -282,10 +351,12 @@ impl StoreWriter {
         let mut locations = Vec::new();
         if !records.is_empty() {
             locations = self.log.append(&records)?;
-            let began = Instant::now();
-            let synced = self.log.sync();
-            self.shared.timings.sync.record_since(began);
-            synced?;
+            if defers {
+                let since = self.deferred.map_or_else(Instant::now, |deferred| deferred.since);
+                self.deferred = Some(DeferredRecords { since, bytes: deferred_bytes, end: self.log.position() });
+            } else {
+                self.sync_log()?;
+            }
             batches = change_set.finish(&locations, &self.log.position())?;
         }
         // These replies report key table changes as not applied, because an index failure now loses the table.
@@ -311,6 +382,10 @@ impl StoreWriter {
             *answer = applied;
         }
         if has_replaced_entry || !operations.iter().all(|operation| operation.request.is_of_journal()) {
+            // An index that is ahead of the log would have to be rebuilt.
+            if self.deferred.is_some() {
+                self.sync_log()?;
+            }
             table.index().sync()?;
             self.shared.health().on_synced(Instant::now());
         }
@@ -366,7 +441,9 @@ impl StoreWriter {
                 }
                 return Ok(WriteReply::Removed(removed));
             }
-            WriteRequest::Values(changes) | WriteRequest::LoggedValues(changes) => {
+            WriteRequest::Values(changes)
+            | WriteRequest::LoggedValues(changes)
+            | WriteRequest::DeferredValues(changes) => {
                 for (key, value) in changes {
                     match value {
                         Some(value) => plan.add(LogRecord::Value(key.clone(), value.clone()))?,
@@ -449,6 +526,7 @@ impl StoreWriter {
 
     /// Closes the index and writes the clean-shutdown record.
     pub(super) fn close(&mut self) {
+        self.sync_deferred();
         let counted = self.shared.with_index(|table| {
             table.index().sync()?;
             Ok((table.position()?, table.sum()?))

@@ -11,7 +11,6 @@ use std::{
 };
 
 use super::{
-    PutTarget,
     compact::CompactionJob,
     layout::StoreLayout,
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
@@ -24,13 +23,12 @@ pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
 /// How long a batch waits for further requests from the callers of the previous batch. This is shorter than a sync.
 const LINGER: Duration = Duration::from_millis(2);
 
-/// A batch of up to this size may come from a single caller (the leaf and the root of a small file), so the next batch
-/// does not wait for more requests.
+/// A batch of up to this size may come from a single caller (the leaf and the root of a small file), so the
+/// next batch does not wait for more requests.
 const LONE_WRITER_OPERATIONS: usize = 2;
-
-/// How long a single outbox put waits for a second one (a small file has a leaf and a root), which would otherwise need
-/// a sync of its own.
-const PAIR_LINGER: Duration = Duration::from_micros(250);
+/// How long deferred records wait for a request that syncs them. The kernel may write the index back on its own, and a
+/// power cut causes a rebuild if the index is then ahead of the log.
+const MAX_DEFERRAL: Duration = Duration::from_millis(250);
 
 static ON_IDLE: OnceLock<fn()> = OnceLock::new();
 
@@ -65,7 +63,13 @@ impl WriterThread {
         let mut last_check = Instant::now();
         self.schedule_compaction(None);
         let close = loop {
+            let deferral = self.writer.deferred.map(|deferred| MAX_DEFERRAL.saturating_sub(deferred.since.elapsed()));
+            if deferral == Some(Duration::ZERO) {
+                self.writer.sync_deferred();
+                continue;
+            }
             if last_check.elapsed() >= self.check_interval {
+                self.writer.sync_deferred();
                 if let Err(error) = self.writer.seal_if_wasteful() {
                     tracing::debug!(%error, "cannot seal a data file");
                 }
@@ -75,7 +79,8 @@ impl WriterThread {
                 self.schedule_compaction(trim.or(tidy.map(|(number, sealed)| CompactionJob::Segment(number, sealed))));
                 last_check = Instant::now();
             }
-            let first = match self.receiver.recv_timeout(self.check_interval.saturating_sub(last_check.elapsed())) {
+            let until_check = self.check_interval.saturating_sub(last_check.elapsed());
+            let first = match self.receiver.recv_timeout(until_check.min(deferral.unwrap_or(until_check))) {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => {
                     if let Some(on_idle) = ON_IDLE.get() {
@@ -88,6 +93,9 @@ impl WriterThread {
             let (batch, barrier) = self.gather(first, last);
             last = batch.len();
             self.writer.commit(batch);
+            if barrier.is_some() {
+                self.writer.sync_deferred();
+            }
             match barrier {
                 Some(operation) if matches!(operation.request, WriteRequest::Close) => break Some(operation),
                 Some(WriteOp { request: WriteRequest::Retire(number), reply, .. }) => {
@@ -149,10 +157,9 @@ impl WriterThread {
             let next = match self.receiver.try_recv() {
                 Ok(next) => Some(next),
                 // The previous batch's callers have just got their replies and are likely to send more.
-                Err(_) if batch.len() < last && last > LONE_WRITER_OPERATIONS => {
+                Err(_) if batch.len() < last && last > LONE_WRITER_OPERATIONS && needs_sync(&batch) => {
                     self.receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
                 }
-                Err(_) if is_half_of_pair(&batch) => self.receiver.recv_timeout(PAIR_LINGER).ok(),
                 Err(_) => None,
             };
             let Some(next) = next else { return (batch, None) };
@@ -174,6 +181,6 @@ impl WriterThread {
     }
 }
 
-fn is_half_of_pair(batch: &[WriteOp]) -> bool {
-    matches!(batch, [WriteOp { request: WriteRequest::PutWith(_, _, PutTarget::Outbox), .. }])
+fn needs_sync(batch: &[WriteOp]) -> bool {
+    !batch.iter().all(|operation| operation.request.is_deferred())
 }

@@ -68,6 +68,11 @@ impl PathAnchor {
         self.name.as_deref()
     }
 
+    /// Returns the path below the name.
+    pub fn path(&self) -> &[String] {
+        &self.path
+    }
+
     /// Returns whether the anchor points into `name`, in any Unicode form.
     pub fn has_name(&self, name: &str) -> bool {
         self.name().is_some_and(|own| composed(own) == composed(name))

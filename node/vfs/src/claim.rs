@@ -30,12 +30,6 @@ pub(crate) struct LateWrites {
     pub(crate) root: Option<Cid>,
 }
 
-/// Returns whether a name is the folder into which file managers move what a user deletes in a drive.
-pub(crate) fn is_desktop_trash(name: &str) -> bool {
-    let is_of_user = name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok());
-    is_of_user || name == ".Trash" || name == ".Trashes"
-}
-
 /// The kind of client that a transaction comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author {
@@ -134,10 +128,6 @@ impl Fs {
             return Ok(());
         }
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
-            return Ok(());
-        }
-        // The desktop trash folder is shared: every machine's file manager needs it, and each writes separate files.
-        if theirs == WriterKind::Drive && is_desktop_trash(&name()) {
             return Ok(());
         }
         Err(match self.synced_source(head) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use p2p_node_cluster::names::catalogue::local_date_time;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
-    two_way::copy_name::{label_in_name, name_with_note, split_extension},
+    two_way::copy_name::{label_in_name, name_with_note, parse_copy_name, split_extension},
 };
 
 use crate::{
@@ -55,11 +55,21 @@ pub fn original_name(name: &str) -> String {
     ConflictedCopy::parse(name).map_or_else(|| name.to_owned(), |copy| copy.original)
 }
 
+/// Returns the name that a file of a two-way folder competes for, and the machine that its own name gives, if any. A
+/// conflict copy that was restored or edited is stored under the name that it was shown with. It stays in conflict as
+/// long as the other side `exists`.
+pub(crate) fn contested_name(stored: &str, exists: impl Fn(&str) -> bool) -> (String, Option<&str>) {
+    match parse_copy_name(stored) {
+        Some((original, machine)) if exists(&original) => (original, Some(machine)),
+        _ => (original_name(stored), None),
+    }
+}
+
 impl Fs {
     /// Returns the name of the machine that last changed `path` in a `version` that has no two-way state.
     pub(crate) async fn last_writer(&self, version: &Publication, path: &[String]) -> String {
         let reference = join_path(version.name.as_deref().unwrap_or_default(), path);
-        let changes = self.past().path_history(&reference).await.map(|(_, changes)| changes).unwrap_or_default();
+        let changes = self.past().path_history(&reference).await.unwrap_or_default();
         let last = changes.iter().map(|change| &change.version).find(|of| of.version <= version.version);
         self.machine_name(&last.unwrap_or(version).publisher)
     }

@@ -87,6 +87,12 @@ pub enum FsError {
     RestoreIntoFolder { name: String, reference: String, folder: Option<std::path::PathBuf>, machine: String },
     #[error("{0} refers to one version, but versions can only be forgotten by date")]
     ForgetsOneVersion(String),
+    #[error("{0} is a whole stored folder or file, and only a path inside a folder can be erased")]
+    ErasesWhole(String),
+    #[error("no machine has asked to erase anything from {0}")]
+    NothingToConfirm(String),
+    #[error("{0} cannot be renamed while a file is being erased from its versions")]
+    BeingErased(String),
     #[error("the folder {0} does not exist")]
     NoFolder(String),
     #[error("{0} is not a folder")]
@@ -107,6 +113,8 @@ pub enum FsError {
     NotEmpty(String),
     #[error("only folders can be created or changed at the top level of the drive: put files in a folder")]
     AtTop,
+    #[error("the store has its own trash, so a file manager cannot create one")]
+    DesktopTrash,
     #[error("{0} is in an earlier version, which cannot be changed")]
     InVersion(String),
     #[error("cannot read {0}: the other machines are not responding")]

@@ -75,8 +75,11 @@ impl Fs {
         let writer = |version: &Publication| publisher.unwrap_or(version.publisher);
         let follows = |version: &Publication| version.contains(&writer(version), trace.version);
         // A machine that was restored from a disk image reuses its version numbers.
-        let has_its_number =
-            |version: &Publication| version.version == trace.version && version.publisher == writer(version);
+        let has_its_number = |version: &Publication| {
+            version.version == trace.version
+                && version.publisher == writer(version)
+                && version.lineage.revision.is_none()
+        };
         let forms = p2p_node_util::plain_text::unicode_forms(&trace.name);
         let shared = Vec::from_iter(forms.iter().map(|name| self.writable(name)));
         let from_start = FolderTrace { version: 0, ..trace.clone() };

@@ -23,6 +23,8 @@ use crate::{Fs, FsError, Result};
 
 /// Size hint for an inner node.
 const NODE_BYTES: u64 = 64 << 10;
+/// Only the requested range of a stored leaf is read if it is at most the leaf's length divided by this number.
+const PARTIAL_READ_DIVISOR: u64 = 16;
 /// Maximum number of a DAG node's children that are read concurrently.
 const CONCURRENT_PARTS: usize = 16;
 
@@ -135,6 +137,13 @@ impl StoredFile {
     async fn read_part(&self, link: DagLink, range: Range<u64>, depth: usize) -> Result<Vec<Bytes>> {
         if depth > MAX_DEPTH {
             return Err(self.invalid(DagError::TooDeep(MAX_DEPTH)));
+        }
+        if link.cid.codec == Codec::Raw
+            && range.end - range.start <= link.size / PARTIAL_READ_DIVISOR
+            && let Some(bytes) =
+                self.source.read_range(link.cid, link.size, range.start as usize..range.end as usize).await
+        {
+            return Ok(vec![bytes]);
         }
         let is_used_up = link.cid.codec == Codec::Raw && range == (0..link.size);
         let node = if is_used_up { self.checked(link, self.fetch(link).await?)? } else { self.node(link).await? };

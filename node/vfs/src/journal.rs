@@ -129,7 +129,7 @@ impl Fs {
 }
 
 impl Volume {
-    /// Checks that a writer of this `kind` may add to the journal of `tree`.
+    /// Checks that a writer of this `kind` may add to the journal of `tree`, to which `state` has just been updated.
     pub(crate) fn check_journal(&self, state: &VolumeState, tree: &EditableTree, kind: WriterKind) -> Result<()> {
         self.fs.check_claim(&tree.head, Some(kind))?;
         // Unpublished restic writes claim the name too.
@@ -145,7 +145,7 @@ impl Volume {
         if state.journal.len() >= MAX_UNPUBLISHED {
             return Err(FsError::Busy);
         }
-        self.fs.check_key(tree)?;
+        self.fs.check_key_of(tree, state.needs_sealing)?;
         self.fs.deps.catalogue.check_quota(Some(&tree.name), 1)?;
         Ok(self.fs.deps.replicate.check_disk()?)
     }
@@ -206,6 +206,8 @@ impl Volume {
         };
         // The record is queued under the lock, which preserves the order. The disk sync is awaited outside the lock, so
         // that concurrent writes share it.
+        let sequence = entry.sequence;
+        let discards = self.fs.deps.store.discards();
         let mut saving = pin!(maybe_done(self.fs.deps.store.log_record(entry.key(), entry.encode())));
         let _queued = poll!(unconstrained(saving.as_mut()));
         self.fs.count_write(&entry);
@@ -216,7 +218,21 @@ impl Volume {
         }
         drop(state);
         saving.as_mut().await;
-        saving.take_output().unwrap_or(Ok(()))?;
+        let saved = saving.take_output().unwrap_or(Ok(()));
+        if saved.is_err() && self.fs.deps.store.discards() != discards {
+            self.withdraw(sequence).await;
+        }
+        saved?;
         Ok(Receipt { placed: vec![Ok(placed)], ..Receipt::of(tree.head) })
+    }
+
+    /// Drops a failed write whose chunks the disk may have discarded, so that it does not hide the previous content.
+    async fn withdraw(&self, sequence: u64) {
+        // The publisher identifies its batch by position in the journal.
+        let _publisher = self.publisher.lock().await;
+        let mut state = self.state.lock().await;
+        state.journal.retain(|entry| entry.sequence != sequence);
+        state.view = None;
+        self.fs.count_journal(&self.name, &state.journal, None);
     }
 }

@@ -70,7 +70,7 @@ use p2p_node_cluster::{
 };
 pub use p2p_node_cluster::{
     copies::{
-        fetch::{ChunkSource, FetchError},
+        fetch::{ChunkSource, FetchError, FetchJob},
         replicate::ReplicationReport,
     },
     names::{
@@ -101,13 +101,18 @@ pub use self::{
     notices::FsNotice,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
-        RemovedPath, SharedDrop, erasure::ErasureProgress,
+        RemovedEntry, RemovedPath, SharedDrop,
+        erase::{
+            BackupErasure, ContentSurvey, EntryMark, ErasePlan, EraseTarget, ErasedPaths, ErasureWait,
+            RequestedErasure, SaltedHash, UnfinishedErasure,
+        },
+        erasure::ErasureProgress,
     },
     reference::TypedReference,
     remove::RemovalTarget,
     repair::{EntryGap, LostLeaf, VersionGaps},
     replica_count::{AilingName, NameHealth, ReplicaCount, ReplicaCountOutcome},
-    repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
+    repository::{BACKUP_MARK, MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
     save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
     side_effects::is_side_effect,
@@ -180,6 +185,7 @@ struct FsShared {
     uses: UseCache,
     anchors: anchor::AnchorReviews,
     erasures: past::erasure::Erasures,
+    erasure_jobs: past::erase::ErasureJobs,
     arrivals: database::DatabaseArrivals,
     landmarks: limited::LandmarkCache,
     recent_puts: journal::RecentPuts,
@@ -206,6 +212,7 @@ impl Fs {
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
         fs.past().start_retention();
+        fs.past().start_erasures();
         if fs.shares_names() {
             fs.start_merger();
             fs.past().watch_drops();

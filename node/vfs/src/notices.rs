@@ -57,6 +57,12 @@ pub enum FsNotice {
     /// its trash period.
     #[display("Another machine asked to forget versions of {name}; {machine} will delete them after its trash period")]
     Forgetting { name: String, machine: String },
+    /// A user of `machine` has begun the erasure with this `id`, and this machine has not agreed to it yet.
+    #[display("{machine} asked to erase a file from all history of {name}")]
+    Erasing { name: String, machine: String, id: String },
+    /// An erasure has finished, except in these `places`.
+    #[display("The file that was erased from {name} may remain {places}")]
+    NotErased { name: String, places: String },
     /// The synced folder or the drive on `machine` has rewritten at least `files` files of `name` since the version
     /// `before`.
     #[display(
@@ -91,6 +97,8 @@ impl FsNotice {
         | Self::LinkEnded { name, .. }
         | Self::OnlyInBackup { name, .. }
         | Self::Forgetting { name, .. }
+        | Self::Erasing { name, .. }
+        | Self::NotErased { name, .. }
         | Self::Rewritten { name, .. }
         | Self::Dropped { name, .. }) = self;
         name
@@ -142,6 +150,7 @@ impl Fs {
             FsNotice::Conflict { name } => {
                 self.deps.catalogue.writable(name).active().any(|line| line.others().next().is_some())
             }
+            FsNotice::Erasing { id, .. } => self.past().unfinished_erasures().iter().any(|open| open.id == *id),
             _ => true,
         };
         let mut open: Vec<_> = match NOTICES.readable_of(&self.deps.store, None) {
@@ -179,6 +188,13 @@ impl Fs {
     pub async fn dismiss_drops(&self, name: &str) -> Result<(), StoreError> {
         let mut saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
         saved.retain(|(_, notice)| matches!(notice, FsNotice::Dropped { .. } | FsNotice::Forgetting { .. }));
+        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
+    }
+
+    /// Dismisses the notice about the erasure with this `id`.
+    pub(crate) async fn dismiss_erasure(&self, id: &str) -> Result<(), StoreError> {
+        let mut saved = NOTICES.readable_of(&self.deps.store, None)?;
+        saved.retain(|(_, notice)| matches!(notice, FsNotice::Erasing { id: own, .. } if own == id));
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 

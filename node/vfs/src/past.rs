@@ -4,14 +4,18 @@
 //! the space that versions use, and [`forget`] drops versions. The [`trash`] keeps the [`deletions`] and the
 //! [`handovers`] of pruned versions, and [`dropped`] lists the versions that a user has dropped. [`retention`] prunes
 //! versions, [`expiry`] runs when retention periods end, and [`rules`] holds the pure decision logic for all of these.
+//! [`erase`] removes one path from all of them.
 
 mod changes;
 mod deletions;
+mod destinations;
 pub(crate) mod dropped;
+pub(crate) mod erase;
 pub(crate) mod erasure;
 mod expiry;
 mod forget;
 mod handovers;
+mod moves;
 mod path_history;
 mod removed;
 mod restore;
@@ -28,6 +32,7 @@ use p2p_protocol::catalogue::Publication;
 
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
+    destinations::RemovedEntry,
     dropped::{DroppedVersion, SharedDrop},
     forget::{ForgetMode, Forgotten},
     path_history::PathVersion,

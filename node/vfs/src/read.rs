@@ -13,9 +13,11 @@ use std::{
 use bytes::Bytes;
 use futures::{future::join_all, stream::BoxStream};
 use p2p_node_content::{
-    export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
+    export::{CarOptions, ExportError, ExportOutcome, GetOptions},
     inspect::{ContentPathForm, DagCheck, DagStat, DirectoryItem, ReadError, ResolvedNode},
     pin::{CompletedPin, PinError, ResolvedPin},
+    read_ahead::ReadAheadWindow,
+    walk::TreeWalker,
 };
 use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, lock, progress::JobProgress};
@@ -229,15 +231,9 @@ impl Fs {
         self.deps.inspect.entries(directory, reference).await
     }
 
-    /// Resolves one entry of a resolved directory. Fails if its root is unavailable.
-    #[boxed]
-    pub async fn child(
-        &self,
-        directory: &ResolvedNode,
-        entry: DirectoryEntry,
-        reference: &str,
-    ) -> Result<ResolvedNode> {
-        self.deps.inspect.resolve_child(directory, entry, reference).await
+    /// Returns the walker through which everything that reads a tree prefetches it.
+    pub fn walker(&self) -> &TreeWalker {
+        &self.deps.inspect.walker
     }
 
     /// Returns whether this machine has a chunk. Fails if the store fails.

@@ -107,6 +107,13 @@ fn contains(head: &Publication, version: &Publication) -> bool {
     head.root == version.root || head.continues(version)
 }
 
+impl Publisher {
+    /// Returns whether `version` is the last unsettled edit, which the settler finds by its root.
+    pub(crate) fn is_settling(&self, version: &Publication) -> bool {
+        self.unsettled.last().is_some_and(|last| last.root == version.root)
+    }
+}
+
 /// A worker that polls a quorum about a name until none of its versions is unsettled.
 struct EditSettler {
     volume: Volume,

@@ -12,7 +12,6 @@ use tokio::time::timeout;
 
 use crate::{
     CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
-    claim::is_desktop_trash,
     commit::EditSource,
     tree::{EditableTree, TreeEdit, confirm_root},
 };
@@ -36,6 +35,9 @@ impl Fs {
         self.refresh(&[tree.name.clone(), name.clone()]).await;
         // A quorum read does not fetch snapshots, so also wait for the catalogue sync.
         catalogue.caught_up().await;
+        if self.past().is_being_revised(&tree.name) {
+            return Err(FsError::BeingErased(tree.name.clone()));
+        }
         let job = self.begin_job(CopyWait::default().replication(tree.head.replicas)).await?;
         confirm_root(&self.nodes(tree), tree.root(), &job).await?;
         let report = job.finish().await?;
@@ -98,17 +100,13 @@ impl Fs {
         Ok(has_history.then(|| VersionRemark::HistoryStays(tree.name.clone())))
     }
 
-    /// Like [`check_whole_move`](Self::check_whole_move), for a drive's move into the name `target`. A drive cannot
-    /// show a warning, so the move is refused if it would discard more history than the last day's edits, unless the
-    /// user is deleting the folder.
+    /// Like [`check_whole_move`](Self::check_whole_move), for a drive. A drive cannot show a warning, so the move is
+    /// refused if it would discard more history than the last day's edits.
     ///
     /// # Errors
     /// Also [`FsError::EndsHistory`].
-    pub fn check_silent_move(&self, tree: &EditableTree, target: &str) -> Result<()> {
+    pub fn check_silent_move(&self, tree: &EditableTree) -> Result<()> {
         self.check_whole_move(tree)?;
-        if is_desktop_trash(target) {
-            return Ok(());
-        }
         let shared = self.writable(&tree.name);
         let Some(line) = shared.timeline_of(&tree.head) else { return Ok(()) };
         let is_count_chosen = self.past().policy_of(line).keep.is_some();

@@ -30,7 +30,7 @@ use p2p_protocol::{
 };
 use tokio::time::Instant;
 
-pub(crate) use self::listed::ListedChunks;
+pub(crate) use self::listed::{ListedChunks, list_versions};
 use crate::{Fs, Result};
 
 /// How long a count stays valid, per chunk. The lifetime doubles each time a recount gives the same result, which
@@ -132,7 +132,7 @@ impl ReplicaCount {
     /// # Errors
     /// Fails if the catalogue cannot be read.
     #[boxed]
-    pub async fn take(&mut self, fs: &Fs, finder: &mut HolderFinder, max_wanted: u8) -> Result<ReplicaCountOutcome> {
+    pub async fn take(&mut self, fs: &Fs, finder: &HolderFinder, max_wanted: u8) -> Result<ReplicaCountOutcome> {
         let mut outcome = ReplicaCountOutcome::default();
         let mut taken = 0;
         let takes = |version: &Publication| {
@@ -170,7 +170,7 @@ impl ReplicaCount {
         Ok(outcome)
     }
 
-    async fn count(&self, fs: &Fs, finder: &mut HolderFinder, live: &LiveName, last: Option<NameCount>) -> NameCount {
+    async fn count(&self, fs: &Fs, finder: &HolderFinder, live: &LiveName, last: Option<NameCount>) -> NameCount {
         let all: HashSet<_> = live.versions().map(count_key).collect();
         let chunks = live.versions().map(|version| version.chunks).max().unwrap_or_default();
         let lifetime = LIFETIME_PER_CHUNK * u32::try_from(chunks).unwrap_or(u32::MAX);
@@ -223,7 +223,7 @@ impl ReplicaCount {
     async fn count_version(
         &self,
         fs: &Fs,
-        finder: &mut HolderFinder,
+        finder: &HolderFinder,
         listed: &mut ListedChunks<'_>,
         wanted: u8,
     ) -> NameHealth {
@@ -281,12 +281,7 @@ impl Fs {
     }
 
     /// Returns the holders of each chunk, this machine included.
-    pub(crate) async fn holders_of(
-        &self,
-        finder: &mut HolderFinder,
-        chunks: &[ChunkRef],
-        wanted: u8,
-    ) -> Vec<Vec<PeerId>> {
+    pub(crate) async fn holders_of(&self, finder: &HolderFinder, chunks: &[ChunkRef], wanted: u8) -> Vec<Vec<PeerId>> {
         let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
         let mut found = finder.find(&hashes, wanted).await;
         for (holders, is_here) in found.iter_mut().zip(self.held_here(chunks.to_vec()).await) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{ContentKind, WriterKind};
+use p2p_protocol::catalogue::{ContentKind, Publication, WriterKind};
 use serde::{Deserialize, Serialize};
 
 use crate::{Fs, FsEntry, FsError, Result, View, records::KeyedByName as _};
@@ -16,8 +16,11 @@ use crate::{Fs, FsEntry, FsError, Result, View, records::KeyedByName as _};
 const LOCKS: RecordTable<RepositoryLock> = RecordTable::json(RecordKind::Lock);
 pub(crate) const FORMATS: StoredFormats = &[&LOCKS];
 
-/// The only file at the root of a repository.
+/// The only file that restic has at the root of a repository.
 pub const REPOSITORY_CONFIG: &str = "config";
+/// The file that marks a repository as another network's backup. Backups omit such a repository, because two networks
+/// that store each other's backups would otherwise copy them back and forth without end.
+pub const BACKUP_MARK: &str = ".p2p-node-backup";
 /// The folders at the root of a repository.
 pub const REPOSITORY_FOLDERS: [&str; 5] = ["data", "index", KEYS, "locks", "snapshots"];
 const KEYS: &str = "keys";
@@ -54,8 +57,9 @@ async fn has_repository_layout(view: &View) -> Result<bool> {
         keys => keys?,
     };
     let is_key = |entry: &FsEntry| entry.kind == ContentKind::File && is_restic_id(&entry.name);
-    let is_config = |entry: &FsEntry| entry.kind == ContentKind::File && entry.name == REPOSITORY_CONFIG;
-    let belongs = |entry: &FsEntry| is_restic_folder(entry) || is_config(entry);
+    let is_top_file =
+        |entry: &FsEntry| entry.kind == ContentKind::File && [REPOSITORY_CONFIG, BACKUP_MARK].contains(&&*entry.name);
+    let belongs = |entry: &FsEntry| is_restic_folder(entry) || is_top_file(entry);
     Ok(!keys.is_empty() && keys.iter().all(is_key) && view.list(&[]).await?.iter().all(belongs))
 }
 
@@ -105,6 +109,16 @@ impl Fs {
             Some(WriterKind::Restic) if head.writer_kind().is_some() => Ok(true),
             _ => has_repository_layout(&view).await,
         }
+    }
+
+    /// Returns whether `version` is known to be a repository with the [`BACKUP_MARK`].
+    #[boxed]
+    pub async fn is_other_networks_backup(&self, version: &Publication) -> bool {
+        if version.writer_kind() != Some(WriterKind::Restic) {
+            return false;
+        }
+        let Ok(tree) = self.open_version(version.clone()) else { return false };
+        matches!(View::of(self, tree).lookup(&[BACKUP_MARK.to_owned()]).await, Ok(Some(_)))
     }
 
     /// Returns the id and content of each lock of a repository. Fails if the store fails.

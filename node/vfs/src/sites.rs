@@ -99,8 +99,8 @@ impl Fs {
         let mut hope_at = Instant::now();
         loop {
             // A new finder asks again the peers that did not answer before.
-            let mut finder = HolderFinder::new(self.deps.transfer.clone(), locate.clone());
-            let found = self.holders_of(&mut finder, &chunks, wanted).await;
+            let finder = HolderFinder::new(self.deps.transfer.clone(), locate.clone());
+            let found = self.holders_of(&finder, &chunks, wanted).await;
             let keepers = self.keepers();
             let spans_sites = |peers: &[PeerId]| {
                 let locations = peers.iter().filter(|peer| keepers.contains(peer)).map(|peer| locate.location(peer));

@@ -89,6 +89,8 @@ pub struct Transaction {
     files: Vec<StagedFile>,
     /// The content that the author read, before the transaction began, at the paths that it overwrites.
     read: Vec<(TreePath, Option<Cid>)>,
+    /// The store's count of discards when the transaction began.
+    discards: u64,
 }
 
 impl Transaction {
@@ -104,6 +106,7 @@ impl Transaction {
             groups,
             files: Vec::new(),
             read: Vec::new(),
+            discards: fs.deps.store.discards(),
         }
     }
 
@@ -345,6 +348,21 @@ impl Transaction {
     /// Fails if the name now has another writer or key or was removed, or if the version cannot be stored or published.
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+        // Staged chunks are synced only by the commit, so a disk that fails before its end may have discarded them.
+        let (store, discards) = (self.fs.deps.store.clone(), self.discards);
+        store.check_discards(discards)?;
+        let receipt = self.commit_within_limits(durability).await?;
+        store.check_discards(discards)?;
+        Ok(receipt)
+    }
+
+    /// Makes the staged chunks durable without a commit.
+    pub(crate) async fn sync_staged(&self) -> Result<()> {
+        self.fs.deps.store.sync_outbox().await?;
+        Ok(self.fs.deps.store.check_discards(self.discards)?)
+    }
+
+    async fn commit_within_limits(self, durability: Durability) -> Result<Receipt> {
         let Some(login) = self.fs.login.clone() else { return self.commit_with_logs(durability).await };
         if login.is_limited() {
             self.check_limits().await?;

@@ -31,7 +31,7 @@ use p2p_protocol::{
 
 pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
-    diff::{TreeComparer, diff, roots, take_moves},
+    diff::{TreeComparer, diff, roots, take_moves, take_moves_by},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
     kept_uses::UseCache,
     modes::{attribute_root, recorded_modes},
@@ -240,8 +240,18 @@ impl Fs {
     /// [`FsError::OldKey`] if the key is from before a key rotation, so that a locked-out machine may know it.
     /// [`FsError::Unsealed`] if the tree has no key although its name is encrypted.
     pub fn check_key(&self, tree: &EditableTree) -> Result<()> {
-        // A claiming writer has already passed this check. Skipping it avoids scanning all versions on each write.
-        if tree.head.lineage.writer.is_none() && self.is_unsealed(&tree.head) {
+        self.check_key_of(tree, self.needs_sealing(&tree.head))
+    }
+
+    /// Returns whether `head` must be encrypted again before it is written to. This scans all versions of its name.
+    pub(crate) fn needs_sealing(&self, head: &Publication) -> bool {
+        // A claiming writer has already passed this check.
+        head.lineage.writer.is_none() && self.is_unsealed(head)
+    }
+
+    /// Like [`check_key`](Self::check_key), given the result of [`needs_sealing`](Self::needs_sealing).
+    pub(crate) fn check_key_of(&self, tree: &EditableTree, needs_sealing: bool) -> Result<()> {
+        if needs_sealing {
             return Err(FsError::Unsealed(tree.name.clone()));
         }
         let wrapped = tree.key.as_ref().and_then(|key| self.wrap_key(key));

@@ -57,7 +57,7 @@ pub(crate) use self::{
 };
 use crate::{
     Fs, FsError, Result,
-    conflicted_copy::original_name,
+    conflicted_copy::contested_name,
     folder_base::{self, FolderId},
     tree::TreePath,
     volume::Volume,
@@ -224,7 +224,7 @@ fn conflicts_in(name: &str, layout: &StateLayout) -> BTreeMap<TreePath, FileConf
         let files = layout.files(number);
         for (shown, file) in &files {
             let entry = file.entry();
-            let original = original_name(&entry.name);
+            let (original, machine) = contested_name(&entry.name, |name| files.contains_key(name));
             if *shown == original {
                 continue;
             }
@@ -239,7 +239,8 @@ fn conflicts_in(name: &str, layout: &StateLayout) -> BTreeMap<TreePath, FileConf
                 label: holder.map(label),
                 copies: Vec::new(),
             });
-            let copy = ConflictCopy { path: path(shown), label: label(entry.dot), seconds: entry.time.seconds };
+            let label = machine.map_or_else(|| label(entry.dot), str::to_owned);
+            let copy = ConflictCopy { path: path(shown), label, seconds: entry.time.seconds };
             conflict.copies.push(copy);
         }
     }

@@ -217,6 +217,15 @@ impl View {
         }
     }
 
+    /// Returns whether there is an entry at `path` that is not empty. Empty entries are all alike.
+    pub(crate) async fn has_content(&self, path: &[String]) -> Result<bool> {
+        Ok(match self.lookup(path).await? {
+            Some(entry) if entry.kind == ContentKind::Directory => !self.links(path).await?.is_empty(),
+            Some(entry) => entry.content.size > 0,
+            None => false,
+        })
+    }
+
     /// Returns the names and links in a directory, sorted by name.
     pub(crate) async fn links(&self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
         self.read(|draft| draft.list(path).now_or_never()).await

@@ -82,6 +82,8 @@ pub(crate) struct VolumeState {
     /// The highest journal sequence number assigned so far.
     pub(crate) last: u64,
     pub(crate) has_publisher_task: bool,
+    /// The result of [`Fs::needs_sealing`] for the cached tree.
+    pub(crate) needs_sealing: bool,
 }
 
 impl Fs {
@@ -160,6 +162,7 @@ impl Volume {
                 state.published = state.published.max(sequence);
             }
         }
+        state.needs_sealing = self.fs.needs_sealing(&tree.head);
         state.tree = Some((tree.clone(), fingerprint));
         Ok(tree)
     }

@@ -1,6 +1,8 @@
 //! Forecasts what the loss of some machines would cost, from the holders of every chunk, and runs restore tests.
 
+use p2p_node_util::lock;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Mutex;
 
 use futures::TryStreamExt as _;
 use p2p_node_cluster::{
@@ -16,7 +18,7 @@ use tokio::sync::watch::Sender;
 use crate::{
     Fs, Result,
     past::short_id,
-    replica_count::{ListedChunks, LiveName},
+    replica_count::{LiveName, list_versions},
 };
 
 /// Maximum number of paths listed in a forecast. The counts still include all lost files.
@@ -54,9 +56,14 @@ struct SurvivorCount {
     full: BTreeSet<PeerId>,
     finder: HolderFinder,
     progress: Sender<JobProgress>,
-    lost: MissingChunks,
-    copied: HashSet<[u8; 8]>,
+    found: Mutex<SurvivorFindings>,
     forecast: LossForecast,
+}
+
+struct SurvivorFindings {
+    lost: MissingChunks,
+    copied_chunks: HashSet<[u8; 8]>,
+    copied_bytes: BTreeMap<PeerId, u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,9 +80,10 @@ impl SurvivorCount {
     async fn add_files(&mut self, version: &Publication, fate: VersionFate) {
         let top = if version.name.is_some() { self.fs.short_reference(version) } else { version.label.clone() };
         let listing = async {
-            let reference = Some(self.fs.exact_reference(version)).filter(|_| fate != VersionFate::Unlisted)?;
+            let reference = (fate != VersionFate::Unlisted).then(|| self.fs.exact_reference(version))?;
             let root = self.fs.deps.inspect.resolve(&reference).await.ok()?;
-            find_lost_files(&root, version.chunks, &self.lost, &reference).await.ok()
+            let lost = lock(&self.found).lost.clone();
+            find_lost_files(self.fs.walker(), &root, version.chunks, lost, &reference).await.ok()
         };
         let lost = listing.await.unwrap_or(LostFiles { count: 1, bytes: version.size, paths: vec![String::new()] });
         let forecast = &mut self.forecast;
@@ -92,7 +100,7 @@ impl SurvivorCount {
         for head in &live.heads {
             // List each head in full: two heads may lack the same chunk, which their difference would not show.
             base = None;
-            let fate = self.fate(head, &mut base).await;
+            let fate = self.fate(&[head], &mut base).await;
             if fate == VersionFate::Survives || !roots.insert(head.root) {
                 continue;
             }
@@ -100,10 +108,7 @@ impl SurvivorCount {
             self.forecast.lost.push(self.fs.short_reference(head));
             self.add_files(head, fate).await;
         }
-        let mut loses_history = false;
-        for version in &live.earlier {
-            loses_history |= self.fate(version, &mut base).await != VersionFate::Survives;
-        }
+        let loses_history = self.fate(&Vec::from_iter(&live.earlier), &mut base).await != VersionFate::Survives;
         if loses_history && !is_lost {
             self.forecast.lost_history.push(live.name);
         }
@@ -120,7 +125,7 @@ impl SurvivorCount {
                 }
                 None => {
                     self.fs.version_with_root(&pinned.root).is_none()
-                        && self.fate(pinned, &mut None).await != VersionFate::Survives
+                        && self.fate(&[pinned], &mut None).await != VersionFate::Survives
                 }
             };
             if is_lost {
@@ -134,34 +139,46 @@ impl SurvivorCount {
         Ok(())
     }
 
-    /// Finds the holders of the chunks of `version` that are not in `base`, and then sets `base` to this version's
-    /// manifest.
-    async fn fate(&mut self, version: &Publication, base: &mut Option<ManifestRef>) -> VersionFate {
-        let job = self.fs.listing_job(version);
-        let mut listed = ListedChunks::new(version, *base, &job);
-        let mut fate = VersionFate::Survives;
-        while let Some(chunks) = listed.next().await {
-            let found = self.fs.holders_of(&mut self.finder, &chunks, version.replicas).await;
-            for (chunk, mut holders) in chunks.iter().zip(found) {
-                holders.retain(|holder| !self.dead.contains(holder));
-                if holders.is_empty() {
-                    self.lost.insert(&chunk.cid.hash);
-                    fate = VersionFate::LosesChunks;
-                } else {
-                    self.count_repair(chunk, &holders, version.replicas);
-                }
+    /// Finds the holders of the chunks of `versions` that are not in `base`, and then sets `base` to the last version's
+    /// manifest. Returns the worst fate among them.
+    async fn fate(&mut self, versions: &[&Publication], base: &mut Option<ManifestRef>) -> VersionFate {
+        let losing = Mutex::new(BTreeSet::new());
+        let (count, losing_versions) = (&*self, &losing);
+        let visit = |at: usize, chunks: Vec<ChunkRef>| async move {
+            if !count.survive(&chunks, versions[at].replicas).await {
+                lock(losing_versions).insert(at);
             }
-            let bytes: u64 = chunks.iter().map(|chunk| u64::from(chunk.length)).sum();
-            self.progress.send_modify(|now| now.bytes += bytes);
+        };
+        let are_listed = list_versions(versions, base, |version| count.fs.listing_job(version), visit).await;
+        let losing = std::mem::take(&mut *lock(&losing));
+        self.forecast.endangered.extend(losing.iter().map(|at| versions[*at].clone()));
+        if are_listed.contains(&false) {
+            VersionFate::Unlisted
+        } else if losing.is_empty() {
+            VersionFate::Survives
+        } else {
+            VersionFate::LosesChunks
         }
-        if fate == VersionFate::LosesChunks {
-            self.forecast.endangered.push(version.clone());
-        }
-        *base = listed.as_base();
-        if listed.is_unreadable { VersionFate::Unlisted } else { fate }
     }
 
-    fn count_repair(&mut self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
+    /// Returns whether each of the `chunks` has a surviving holder.
+    async fn survive(&self, chunks: &[ChunkRef], replicas: u8) -> bool {
+        let mut all_survive = true;
+        for (chunk, mut holders) in chunks.iter().zip(self.fs.holders_of(&self.finder, chunks, replicas).await) {
+            holders.retain(|holder| !self.dead.contains(holder));
+            if holders.is_empty() {
+                lock(&self.found).lost.insert(&chunk.cid.hash);
+                all_survive = false;
+            } else {
+                self.count_repair(chunk, &holders, replicas);
+            }
+        }
+        let bytes: u64 = chunks.iter().map(|chunk| u64::from(chunk.length)).sum();
+        self.progress.send_modify(|now| now.bytes += bytes);
+        all_survive
+    }
+
+    fn count_repair(&self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
         let bytes = u64::from(chunk.length);
         // As in repair, the new replica set is the nearest machines that have the chunk or free space for it.
         let locate = &self.fs.deps.locate;
@@ -169,8 +186,9 @@ impl SurvivorCount {
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
         heirs = locate.holders_among(heirs, replicas);
         heirs.retain(|peer| !holders.contains(peer));
-        if !heirs.is_empty() && self.copied.insert(short_id(chunk.cid)) {
-            heirs.into_iter().for_each(|peer| *self.forecast.copied.entry(peer).or_default() += bytes);
+        let mut found = lock(&self.found);
+        if !heirs.is_empty() && found.copied_chunks.insert(short_id(chunk.cid)) {
+            heirs.into_iter().for_each(|peer| *found.copied_bytes.entry(peer).or_default() += bytes);
         }
     }
 }
@@ -195,8 +213,11 @@ impl Fs {
             full: self.deps.locate.full().into_iter().collect(),
             finder: finder.without(dead.clone()),
             progress: progress.clone(),
-            lost: MissingChunks::assumed(),
-            copied: HashSet::new(),
+            found: Mutex::new(SurvivorFindings {
+                lost: MissingChunks::assumed(),
+                copied_chunks: HashSet::new(),
+                copied_bytes: BTreeMap::new(),
+            }),
             forecast: LossForecast::default(),
         };
         self.prepare_listing().await;
@@ -211,12 +232,13 @@ impl Fs {
             replica_count.forecast.lost_history.extend(replica_count.forecast.lost_pins.clone());
         }
 
-        let mut silent = replica_count.finder.unresponsive().clone();
+        let mut silent = replica_count.finder.unresponsive();
         silent.extend(self.absent_members());
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
         replica_count.forecast.lost.sort();
         replica_count.forecast.lost_paths.sort();
-        Ok(LossForecast { silent, may_lack_names, ..replica_count.forecast })
+        let copied = std::mem::take(&mut lock(&replica_count.found).copied_bytes);
+        Ok(LossForecast { copied, silent, may_lack_names, ..replica_count.forecast })
     }
 
     /// Runs a restore test: reads back from the other machines the `suspects`, and random files of the names that have

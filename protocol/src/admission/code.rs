@@ -9,7 +9,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use bech32::{Bech32m, Hrp, primitives::decode::CheckedHrpstring};
 use zeroize::Zeroizing;
 
-use super::{BASE32, ID_CHARS, Membership, PRIVATE_PREFIX, SECRET_BYTES, Secret};
+use super::{BASE32, FriendCode, FriendshipSecret, ID_CHARS, Membership, PRIVATE_PREFIX, SECRET_BYTES, Secret};
 
 /// The longest code, in characters.
 pub const MAX_CODE_CHARS: usize = 79;
@@ -24,6 +24,9 @@ const VERSION_ROTATED: u8 = 2;
 /// Maximum payload of a code in bytes. Of the 79 characters, the prefix takes 3, the separator 1 and the checksum 6,
 /// which leaves 69 characters of 5 bits each.
 const MAX_BYTES: usize = (MAX_CODE_CHARS - PREFIX.len() - 1 - 6) * 5 / 8;
+
+/// Maximum length of a code of any kind that is put together from several words, with any dashes.
+const MAX_JOINED_CHARS: usize = 400;
 
 const IPV6: u8 = 1;
 const TCP: u8 = 2;
@@ -52,7 +55,7 @@ pub struct JoinCode {
     endpoints: Vec<JoinEndpoint>,
 }
 
-/// Why a join or recovery code cannot be parsed.
+/// Why a code cannot be parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidCode {
     /// The text lacks the expected prefix.
@@ -64,6 +67,9 @@ pub enum InvalidCode {
     /// A newer version of the program created the code.
     #[error("the code needs a newer version of this program")]
     NewerVersion,
+    /// A friend's or a relay's code was given as a join code.
+    #[error("this code is for a backup at a friend's, and joins no network")]
+    OfFriendship,
 }
 
 /// Returns whether `name` is a valid network name: one or more letters, digits, dots, dashes or underscores.
@@ -71,9 +77,9 @@ pub fn is_network_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
-/// Encodes at most 43 bytes as a code that begins with `prefix`.
+/// Encodes at most 600 bytes as a code that begins with `prefix`.
 pub(super) fn encode(prefix: &str, bytes: &[u8]) -> Zeroizing<String> {
-    // Encoding fails only if the input is too long, and callers pass at most 43 bytes.
+    // Encoding fails only if the code would exceed 1,023 characters.
     Zeroizing::new(bech32::encode::<Bech32m>(Hrp::parse_unchecked(prefix), bytes).unwrap_or_default())
 }
 
@@ -86,10 +92,10 @@ pub(super) fn decode(prefix: &'static str, text: &str) -> Result<Zeroizing<Vec<u
     };
     let words: Vec<&str> = text.split(is_delimiter).filter(|word| !word.is_empty()).collect();
     for at in 0..words.len() {
-        let mut joined = Zeroizing::new(String::with_capacity(2 * MAX_CODE_CHARS));
+        let mut joined = Zeroizing::new(String::with_capacity(MAX_JOINED_CHARS));
         for word in &words[at..] {
             let word = word.trim_end_matches(['.', ':', '!', '?']);
-            if outcome.is_ok() || joined.len() + word.len() > 2 * MAX_CODE_CHARS {
+            if outcome.is_ok() || joined.len() + word.len() > MAX_JOINED_CHARS {
                 break;
             }
             joined.push_str(word);
@@ -180,7 +186,12 @@ impl JoinCode {
     /// # Errors
     /// [`InvalidCode`], whose message is meant for the user.
     pub fn parse(text: &str) -> Result<Self, InvalidCode> {
-        Self::from_bytes(&decode(PREFIX, text)?)
+        match decode(PREFIX, text) {
+            Err(_) if FriendCode::parse(text).is_ok() || FriendshipSecret::parse(text).is_ok() => {
+                Err(InvalidCode::OfFriendship)
+            }
+            bytes => Self::from_bytes(&bytes?),
+        }
     }
 
     fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
@@ -235,7 +246,7 @@ fn unpack_id(packed: u64) -> Option<String> {
 }
 
 impl JoinEndpoint {
-    fn to_bytes(self) -> Vec<u8> {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
         let flag = |set: bool, bit: u8| if set { bit } else { 0 };
         let kind = flag(self.ip.is_ipv6(), IPV6) | flag(self.tcp, TCP) | flag(self.quic, QUIC);
         let mut bytes = vec![kind];
@@ -247,7 +258,7 @@ impl JoinEndpoint {
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    pub(super) fn read(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (kind, rest) = bytes.split_first()?;
         if kind & !(IPV6 | TCP | QUIC) != 0 {
             return None;

@@ -18,8 +18,10 @@ const VERSION: u8 = 1;
 
 const KEY_CONTEXT: &str = "p2p-node 2026 recovery key";
 const SECRET_CONTEXT: &str = "p2p-node 2026 first secret of a network";
+const BACKUP_CONTEXT: &str = "p2p-node 2026 password of a backup";
 
-/// The code that authorises key rotations. It is shown once and should be kept off the machines. Zeroed on drop.
+/// The code that authorises key rotations, and opens backups. It is shown once and should be kept off the machines.
+/// Zeroed on drop.
 #[derive(Clone, derive_more::Debug)]
 #[debug("RecoveryCode")]
 pub struct RecoveryCode(Zeroizing<[u8; RECOVERY_BYTES]>);
@@ -33,6 +35,11 @@ impl RecoveryCode {
     /// Returns the first secret of the network created with this code.
     pub fn first_secret(&self) -> Secret {
         first_secret(&self.keypair().public())
+    }
+
+    /// Derives the secret of a backup from the `salt` in its key file. The secret reveals nothing about the code.
+    pub fn backup_secret(&self, salt: &[u8]) -> Zeroizing<[u8; 32]> {
+        Zeroizing::new(blake3::derive_key(BACKUP_CONTEXT, &Zeroizing::new([&self.0[..], salt].concat())))
     }
 
     /// Returns the key pair that signs key rotations, and the notes that remove a machine from the member list.

@@ -59,7 +59,7 @@ proptest! {
         let chunks: Vec<Chunk> = contents.iter().map(|content| chunk(content)).collect();
         let roots: Vec<Cid> = chunks.iter().map(|chunk| *chunk.cid()).collect();
         let bytes = write_car(&roots, &chunks);
-        let mut expected = vec![CarItem::Roots(roots)];
+        let mut expected = vec![CarItem::Roots(roots.into_iter().map(Into::into).collect())];
         expected.extend(chunks.iter().map(|chunk| CarItem::Block(*chunk.cid(), chunk.bytes().clone())));
         prop_assert_eq!(read(&bytes, &pieces), Ok(expected.clone()));
         prop_assert_eq!(read(&wrap_in_v2(&bytes), &pieces), Ok(expected));

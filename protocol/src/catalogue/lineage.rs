@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    MAX_EXTENSION_BYTES, Publication, VersionTerms,
+    MAX_EXTENSION_BYTES, Publication, Revision, VersionTerms,
     body::{take, take_cid},
 };
 use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_BYTES};
@@ -115,6 +115,8 @@ pub struct Lineage {
     pub attributes: Option<Cid>,
     /// Whether the attribute tree's root links to a [two-way sync state](crate::two_way).
     pub has_state: bool,
+    /// Set if paths were erased from this version, encoded as a separate extension item.
+    pub revision: Option<Revision>,
 }
 
 impl Lineage {
@@ -122,17 +124,18 @@ impl Lineage {
     /// versions are reset to their defaults.
     #[must_use]
     pub fn own_part(&self) -> Self {
-        let Self { writer, snapshot_of, terms, attributes, has_state, .. } = *self;
-        Self { writer, snapshot_of, terms, attributes, has_state, ..Self::default() }
+        let Self { writer, snapshot_of, terms, attributes, has_state, revision, .. } = *self;
+        Self { writer, snapshot_of, terms, attributes, has_state, revision, ..Self::default() }
     }
 
-    /// Returns whether this is the default lineage, which is omitted from the encoding. The terms and the attribute
-    /// fields are ignored.
+    /// Returns whether this is the default lineage, which is omitted from the encoding. The fields that are separate
+    /// extension items are ignored.
     pub fn is_empty(&self) -> bool {
-        *self == Self { terms: self.terms, attributes: self.attributes, has_state: self.has_state, ..Self::default() }
+        let Self { terms, attributes, has_state, revision, .. } = *self;
+        *self == Self { terms, attributes, has_state, revision, ..Self::default() }
     }
 
-    /// Encodes the lineage, followed by the extension items for the terms, the attribute tree and the two-way state.
+    /// Encodes the lineage, followed by the extension items that the other fields need.
     pub(super) fn encode_items(&self) -> Vec<u8> {
         let mut bytes = self.encode();
         bytes.extend(self.terms.iter().flat_map(VersionTerms::encode));
@@ -141,6 +144,7 @@ impl Lineage {
             bytes.extend_from_slice(&root.to_bytes());
             bytes.extend(self.has_state.then_some(STATE_TAG));
         }
+        bytes.extend(self.revision.iter().flat_map(Revision::encode));
         bytes
     }
 
@@ -157,6 +161,10 @@ impl Lineage {
             lineage.attributes = Some(root);
             lineage.has_state = after.first() == Some(&STATE_TAG);
             rest = &after[usize::from(lineage.has_state)..];
+        }
+        if let Some((revision, after)) = Revision::decode(rest) {
+            lineage.revision = Some(revision);
+            rest = after;
         }
         (lineage, rest)
     }

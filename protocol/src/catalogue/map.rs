@@ -427,6 +427,8 @@ impl MergeOutcome {
 }
 
 /// Returns the tie-breaker between publications with the same key, version and floor.
-fn rank<'a>(publication: &Publication, signed_bytes: &'a [u8]) -> ([u8; crate::cid::CID_BYTES], &'a [u8]) {
-    (publication.root.to_bytes(), signed_bytes)
+fn rank<'a>(publication: &Publication, signed_bytes: &'a [u8]) -> (u64, [u8; crate::cid::CID_BYTES], &'a [u8]) {
+    // A removal on the publisher's behalf takes the number of the version that it drops, and must beat its revisions.
+    let revisions = if signed::is_on_behalf(signed_bytes) { u64::MAX } else { publication.revisions() };
+    (revisions, publication.root.to_bytes(), signed_bytes)
 }

@@ -163,7 +163,7 @@ pub(crate) fn decode_ignoring_signature(bytes: &[u8]) -> Result<(Publication, &[
     Ok((publication, extension))
 }
 
-fn is_on_behalf(body: &[u8]) -> bool {
+pub(super) fn is_on_behalf(body: &[u8]) -> bool {
     body.get(body::FLAGS_OFFSET).is_some_and(|flags| flags & body::ON_BEHALF != 0)
 }
 

@@ -16,7 +16,7 @@ pub const MAX_VERSIONS: usize = 1024;
 /// Among all publications of the entry ever merged:
 ///
 /// 1. The *floor* (the lowest version to keep) is the greatest floor of any of them.
-/// 2. For each version, the greatest by (floor, root CID bytes, signed bytes) wins.
+/// 2. For each version, the greatest by (floor, revision, root CID bytes, signed bytes) wins.
 /// 3. Of the winners at or above the floor, the `MOST` highest versions are retained.
 ///
 /// The highest retained version is *current*; the others can be restored. Nothing is retained below a removal, because
@@ -80,8 +80,8 @@ impl<T, const MOST: usize> EntryVersions<T, MOST> {
         Self { retained }
     }
 
-    /// Merges a publication. `order` compares it with a retained publication of the same version and floor, by root CID
-    /// bytes and then signed bytes.
+    /// Merges a publication. `order` compares it with a retained publication of the same version and floor, by revision,
+    /// root CID bytes and signed bytes.
     pub fn merge(&mut self, new: RetainedVersion<T>, order: impl FnOnce(&T) -> Ordering) -> VersionOutcome<T> {
         if new.version < self.floor() {
             return VersionOutcome::Obsolete;

@@ -1,10 +1,7 @@
 //! Property tests and golden cut points of the chunker.
 
 use proptest::prelude::*;
-use rand_chacha::{
-    ChaCha20Rng,
-    rand_core::{RngCore as _, SeedableRng as _},
-};
+use rand_chacha::{ChaCha20Rng, rand_core::SeedableRng as _};
 
 use super::*;
 

@@ -133,6 +133,12 @@ impl DagNode {
     }
 }
 
+/// Returns the children that `chunk` links to by a CIDv0.
+pub fn v0_links(chunk: &Chunk) -> HashSet<Cid> {
+    let node = (chunk.cid().codec == Codec::DagPb).then(|| pb::decode(chunk.bytes()).ok()).flatten();
+    node.unwrap_or_default().links.iter().filter(|link| link.is_v0).map(|link| link.cid).collect()
+}
+
 /// Decodes a chunk. Allocation is proportional to the chunk's size.
 pub fn decode(chunk: &Chunk) -> Result<DagNode, DagError> {
     if chunk.cid().codec == Codec::Raw {

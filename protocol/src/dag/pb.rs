@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::DagError;
-use crate::{Cid, cid::CID_BYTES};
+use crate::{Cid, SpelledCid, cid::CID_BYTES};
 
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
@@ -16,6 +16,8 @@ const FIXED32: u8 = 5;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct PbLink {
     pub(super) cid: Cid,
+    /// Whether the link has the CID as a CIDv0.
+    pub(super) is_v0: bool,
     /// Link name, empty if absent.
     pub(super) name: Bytes,
     /// Tsize, 0 if absent.
@@ -57,14 +59,14 @@ fn decode_link(node: &Bytes, link: &[u8]) -> Result<PbLink, DagError> {
     let mut reader = PbReader::new(link, DagError::DagPb);
     while let Some((field, value)) = reader.next_field()? {
         match (field, value) {
-            (1, PbValue::Bytes(hash)) if cid.is_none() => cid = Some(Cid::from_bytes(hash)?),
+            (1, PbValue::Bytes(hash)) if cid.is_none() => cid = Some(SpelledCid::from_bytes(hash)?),
             (2, PbValue::Bytes(text)) if name.is_none() => name = Some(node.slice_ref(text)),
             (3, PbValue::Varint(size)) if tsize.is_none() => tsize = Some(size),
             _ => return Err(DagError::DagPb("a link has an unknown or repeated field")),
         }
     }
-    let cid = cid.ok_or(DagError::DagPb("a link has no address"))?;
-    Ok(PbLink { cid, name: name.unwrap_or_default(), tsize: tsize.unwrap_or_default() })
+    let SpelledCid { cid, is_v0 } = cid.ok_or(DagError::DagPb("a link has no address"))?;
+    Ok(PbLink { cid, is_v0, name: name.unwrap_or_default(), tsize: tsize.unwrap_or_default() })
 }
 
 /// Appends a link to the bytes of a node.
@@ -248,7 +250,7 @@ mod tests {
         assert_eq!(out.len(), framed_link_bytes(6, 300));
         put_data(&mut out, b"data");
         assert_eq!(out.len(), framed_link_bytes(6, 300) + framed_data_bytes(4));
-        let link = PbLink { cid, name: Bytes::from_static(b"0Aname"), tsize: 300 };
+        let link = PbLink { cid, is_v0: false, name: Bytes::from_static(b"0Aname"), tsize: 300 };
         let node = PbNode { links: vec![link], data: Some(Bytes::from_static(b"data")) };
         assert_eq!(decode(&Bytes::from(out)), Ok(node));
     }

@@ -3,7 +3,7 @@
 
 use std::{collections::HashSet, ops::Range};
 
-use super::{DagError, DagNode, MAX_PENDING_LINKS, decode, links};
+use super::{DagError, DagNode, MAX_PENDING_LINKS, ShardLink, decode, links};
 use crate::{Chunk, Cid, Codec, Multihash};
 
 /// Maximum number of chunks remembered for deduplication, at about 20 bytes each: a terabyte of standard chunks. Beyond
@@ -55,26 +55,16 @@ pub struct ChunkStep {
     pub revisit: bool,
 }
 
-/// A depth-first walk over a DAG's chunks. Holds at most [`MAX_PENDING_LINKS`] links.
-#[derive(Debug)]
-pub struct ChunkWalker {
-    /// Stack of chunks to visit.
-    pending: Vec<PendingVisit>,
-    /// Requested byte range of the file.
-    range: Range<u64>,
-    /// Whether a chunk is visited once for each link to it.
-    duplicates: bool,
-    /// Chunks that were visited with their whole subtree, identified by the first 16 bytes of their digest.
-    visited: HashSet<u128>,
-    /// Nodes whose subtree was visited only in part. A byte range leaves at most two such nodes per level of a file,
-    /// one at each end.
-    partly_visited: HashSet<Multihash>,
-}
-
+/// A chunk that a walk has yet to visit.
 #[derive(Clone, Copy, Debug)]
-struct PendingVisit {
-    cid: Cid,
+pub struct ChunkVisit {
+    /// The chunk.
+    pub cid: Cid,
+    /// The size of the chunk and its descendants, as its parent states it.
+    pub tsize: u64,
     descent: Descent,
+    /// The number of known chunks that the walk visits after this one's descendants.
+    pending: usize,
 }
 
 /// Selects the descendants of a chunk to visit.
@@ -83,42 +73,170 @@ enum Descent {
     All,
     Nothing,
     Entity(EntityRange),
-    /// The parts of a file node that overlap the range. Holds the node's offset and expected size.
-    Part(u64, u64),
+    /// The parts of a file node that overlap `start..end`. `offset` and `size` locate the node in its file.
+    Part {
+        offset: u64,
+        size: u64,
+        start: u64,
+        end: u64,
+    },
     Shards,
 }
 
-impl ChunkWalker {
-    /// Creates a walk over the chunks on the `path` to `root`, then `root`, then the descendants in `scope`. Unless
-    /// `duplicates` is set, each chunk is visited once.
-    pub fn new(path: &[Cid], root: Cid, scope: DagScope, duplicates: bool) -> Self {
+/// The children of a chunk that a walk visits.
+#[derive(Debug)]
+pub struct ChunkChildren {
+    /// The children, in order.
+    pub visits: Vec<ChunkVisit>,
+    /// Whether they lead to all descendants of the chunk.
+    pub is_whole: bool,
+}
+
+impl ChunkVisit {
+    /// Returns the first visits of a walk over the chunks on the `path` to `root`, then `root`, then the descendants in
+    /// `scope`.
+    pub fn tops(path: &[Cid], root: Cid, scope: DagScope) -> Vec<Self> {
         let descent = match scope {
             DagScope::All => Descent::All,
             DagScope::Block => Descent::Nothing,
             DagScope::Entity(span) => Descent::Entity(span),
         };
-        let before = path.iter().rev().map(|cid| PendingVisit { cid: *cid, descent: Descent::Nothing });
-        let pending = [PendingVisit { cid: root, descent }].into_iter().chain(before).collect();
-        Self { pending, range: 0..0, duplicates, visited: HashSet::new(), partly_visited: HashSet::new() }
+        let before = path.iter().map(|cid| Self::new(*cid, u64::MAX, Descent::Nothing));
+        before.chain([Self::new(root, u64::MAX, descent)]).collect()
+    }
+
+    fn new(cid: Cid, tsize: u64, descent: Descent) -> Self {
+        Self { cid, tsize, descent, pending: 0 }
+    }
+
+    /// Returns the visits that follow from this visit's `chunk`.
+    ///
+    /// # Errors
+    /// The DAG is invalid, or a walk would have to remember more than [`MAX_PENDING_LINKS`] links.
+    pub fn children(&self, chunk: &Chunk) -> Result<ChunkChildren, DagError> {
+        let cid = self.cid;
+        let mut children = match self.descent {
+            // A chunk on the path may be visited again later with its whole subtree.
+            Descent::Nothing => ChunkChildren { visits: Vec::new(), is_whole: false },
+            Descent::All => {
+                let visits = links(chunk)?.into_iter().map(|link| Self::new(link.cid, link.tsize, Descent::All));
+                ChunkChildren { visits: visits.collect(), is_whole: true }
+            }
+            Descent::Shards => match decode(chunk)? {
+                DagNode::Shard { links, .. } => child_shards(&links),
+                _ => return Err(DagError::Shard("its child is not a shard")),
+            },
+            Descent::Part { offset, size: expected, start, end } => {
+                let node = decode(chunk)?;
+                match node.file_size() {
+                    None => return Err(DagError::NotAFile(cid)),
+                    // This check keeps sums of offsets from overflowing.
+                    Some(found) if found != expected => return Err(DagError::Length { cid, expected, found }),
+                    Some(_) => overlapping_parts(node, offset, start..end),
+                }
+            }
+            Descent::Entity(span) => match decode(chunk)? {
+                DagNode::Shard { links, .. } => child_shards(&links),
+                node => {
+                    let range = span.resolve(node.file_size().unwrap_or(0));
+                    overlapping_parts(node, 0, range)
+                }
+            },
+        };
+        if self.pending + children.visits.len() > MAX_PENDING_LINKS {
+            return Err(DagError::TooWide(MAX_PENDING_LINKS));
+        }
+        for (later_siblings, visit) in children.visits.iter_mut().rev().enumerate() {
+            visit.pending = self.pending + later_siblings;
+        }
+        Ok(children)
+    }
+}
+
+fn child_shards(links: &[ShardLink]) -> ChunkChildren {
+    let shards = links.iter().filter(|link| link.name.is_none());
+    let visits = Vec::from_iter(shards.map(|link| ChunkVisit::new(link.cid, link.tsize, Descent::Shards)));
+    ChunkChildren { is_whole: visits.len() == links.len(), visits }
+}
+
+/// Returns the parts of the file node at `offset` that overlap `range`.
+fn overlapping_parts(node: DagNode, offset: u64, range: Range<u64>) -> ChunkChildren {
+    let mut children = ChunkChildren { visits: Vec::new(), is_whole: !node.is_directory() };
+    let DagNode::File { inline, parts, .. } = node else { return children };
+    let mut at = offset + inline.len() as u64;
+    for part in parts {
+        let end = at + part.size;
+        let is_inside = range.start <= at && end <= range.end;
+        // Empty parts are skipped.
+        if !range.is_empty() && range.start < end && at < range.end && at < end {
+            let descent = if is_inside || part.cid.codec == Codec::Raw {
+                Descent::All
+            } else {
+                Descent::Part { offset: at, size: part.size, start: range.start, end: range.end }
+            };
+            children.visits.push(ChunkVisit::new(part.cid, part.tsize, descent));
+        }
+        children.is_whole &= is_inside;
+        at = end;
+    }
+    children
+}
+
+/// The chunks that a walk without duplicates has visited.
+#[derive(Default, Debug)]
+pub struct VisitedChunks {
+    /// Chunks that were visited with their whole subtree, identified by the first 16 bytes of their digest.
+    whole: HashSet<u128>,
+    /// Nodes whose subtree was visited only in part. A byte range leaves at most two such nodes per level of a file,
+    /// one at each end.
+    partial: HashSet<Multihash>,
+}
+
+impl VisitedChunks {
+    /// Returns whether a chunk and its descendants can be skipped.
+    pub fn has_all_of(&self, cid: &Cid) -> bool {
+        self.whole.contains(&visit_id(cid))
+    }
+
+    /// Records a visit, and returns whether it is the chunk's first. See [`ChunkChildren::is_whole`].
+    pub fn insert(&mut self, cid: &Cid, is_whole: bool) -> bool {
+        let is_first = !self.has_all_of(cid) && !self.partial.contains(&cid.hash);
+        if !is_whole {
+            self.partial.insert(cid.hash);
+        } else if self.whole.len() < MAX_VISITED {
+            self.whole.insert(visit_id(cid));
+        }
+        is_first
+    }
+}
+
+/// A walk for a reader that gets one chunk at a time. Holds at most [`MAX_PENDING_LINKS`] links.
+#[derive(Debug)]
+pub struct ChunkWalker {
+    /// Stack of chunks to visit.
+    pending: Vec<ChunkVisit>,
+    /// `None` if a chunk is visited once for each link to it.
+    visited: Option<VisitedChunks>,
+}
+
+impl ChunkWalker {
+    /// Creates a walk that starts with [`ChunkVisit::tops`]. Unless `duplicates` is set, each chunk is visited once.
+    pub fn new(path: &[Cid], root: Cid, scope: DagScope, duplicates: bool) -> Self {
+        let pending = ChunkVisit::tops(path, root, scope).into_iter().rev().collect();
+        Self { pending, visited: (!duplicates).then(VisitedChunks::default) }
     }
 
     /// Returns the chunk that the walk needs next, or `None` at the end. The same chunk is returned until it is
     /// supplied.
     pub fn next_step(&mut self) -> Option<ChunkStep> {
-        while self.can_skip(self.pending.last()?) {
+        let Some(visited) = &self.visited else {
+            return Some(ChunkStep { cid: self.pending.last()?.cid, revisit: false });
+        };
+        while visited.has_all_of(&self.pending.last()?.cid) {
             self.pending.pop();
         }
         let cid = self.pending.last()?.cid;
-        Some(ChunkStep { cid, revisit: !self.duplicates && self.partly_visited.contains(&cid.hash) })
-    }
-
-    /// Returns up to `limit` pending chunks in order, starting with the next, for prefetching.
-    pub fn upcoming(&self, limit: usize) -> impl Iterator<Item = Cid> {
-        self.pending.iter().rev().filter(|pending| !self.can_skip(pending)).map(|pending| pending.cid).take(limit)
-    }
-
-    fn can_skip(&self, pending: &PendingVisit) -> bool {
-        !self.duplicates && self.visited.contains(&visit_id(&pending.cid))
+        Some(ChunkStep { cid, revisit: visited.partial.contains(&cid.hash) })
     }
 
     /// Supplies the next chunk.
@@ -127,93 +245,13 @@ impl ChunkWalker {
     /// [`DagError::Unrequested`] for any other chunk; the walk can continue. Other errors mean the DAG is invalid.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
         let cid = *chunk.cid();
-        let descent = match self.pending.last() {
-            Some(pending) if pending.cid == cid => pending.descent,
-            _ => return Err(DagError::Unrequested(cid)),
-        };
-        self.pending.pop();
-        let before = self.pending.len();
-        let whole = match descent {
-            // A chunk on the path may be visited again later with its whole subtree.
-            Descent::Nothing => false,
-            Descent::All => {
-                self.push_all(links(chunk)?.into_iter().map(|link| (link.cid, Descent::All)))?;
-                true
-            }
-            Descent::Shards => {
-                let DagNode::Shard { links, .. } = decode(chunk)? else {
-                    return Err(DagError::Shard("its child is not a shard"));
-                };
-                self.push_shards(links)?
-            }
-            Descent::Part(offset, expected) => {
-                let node = decode(chunk)?;
-                match node.file_size() {
-                    None => return Err(DagError::NotAFile(cid)),
-                    // This check keeps sums of offsets from overflowing.
-                    Some(found) if found != expected => return Err(DagError::Length { cid, expected, found }),
-                    Some(_) => self.push_parts(node, offset)?,
-                }
-            }
-            Descent::Entity(span) => match decode(chunk)? {
-                DagNode::Shard { links, .. } => self.push_shards(links)?,
-                node => {
-                    self.range = span.resolve(node.file_size().unwrap_or(0));
-                    self.push_parts(node, 0)?
-                }
-            },
-        };
-        self.pending[before..].reverse();
-        if !self.duplicates {
-            if whole && self.visited.len() < MAX_VISITED {
-                self.visited.insert(visit_id(&cid));
-            } else if !whole {
-                self.partly_visited.insert(cid.hash);
-            }
+        let visit = self.pending.pop_if(|visit| visit.cid == cid).ok_or(DagError::Unrequested(cid))?;
+        let ChunkChildren { visits, is_whole } = visit.children(chunk)?;
+        self.pending.extend(visits.into_iter().rev());
+        if let Some(visited) = &mut self.visited {
+            visited.insert(&cid, is_whole);
         }
         Ok(())
-    }
-
-    fn push_all(&mut self, descent: impl IntoIterator<Item = (Cid, Descent)>) -> Result<(), DagError> {
-        for (cid, descent) in descent {
-            if self.pending.len() >= MAX_PENDING_LINKS {
-                return Err(DagError::TooWide(MAX_PENDING_LINKS));
-            }
-            self.pending.push(PendingVisit { cid, descent });
-        }
-        Ok(())
-    }
-
-    /// Queues a shard's child shards. Returns `true` if the shard has no other links.
-    fn push_shards(&mut self, links: Vec<super::ShardLink>) -> Result<bool, DagError> {
-        let whole = links.iter().all(|link| link.name.is_none());
-        self.push_all(links.into_iter().filter(|link| link.name.is_none()).map(|link| (link.cid, Descent::Shards)))?;
-        Ok(whole)
-    }
-
-    /// Queues the parts of a file node that overlap the range. Returns whether the range covers all parts.
-    fn push_parts(&mut self, node: DagNode, offset: u64) -> Result<bool, DagError> {
-        let (inline, parts) = match node {
-            DagNode::File { inline, parts, .. } => (inline, parts),
-            DagNode::Leaf(_) | DagNode::Symlink { .. } => return Ok(true),
-            DagNode::Directory { .. } | DagNode::Shard { .. } => return Ok(false),
-        };
-        let (range, mut whole, mut at) = (self.range.clone(), true, offset + inline.len() as u64);
-        let mut selected = Vec::new();
-        for part in parts {
-            let end = at + part.size;
-            let inside = range.start <= at && end <= range.end;
-            // Empty parts are skipped.
-            if !range.is_empty() && range.start < end && at < range.end && at < end {
-                let descent =
-                    if inside || part.cid.codec == Codec::Raw { Descent::All } else { Descent::Part(at, part.size) };
-                selected.push((part.cid, descent));
-            }
-            whole &= inside;
-            at = end;
-        }
-        self.push_all(selected)?;
-        Ok(whole)
     }
 }
 

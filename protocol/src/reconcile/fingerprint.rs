@@ -43,8 +43,8 @@ impl IdSum {
     /// Returns the first 16 bytes of BLAKE3 over the sum (32 bytes) and the count (8 bytes), both little-endian.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut input = [0; 40];
-        for (bytes, limb) in input.chunks_exact_mut(8).zip(self.limbs.iter().chain([&self.count])) {
-            bytes.copy_from_slice(&limb.to_le_bytes());
+        for (bytes, limb) in input.as_chunks_mut().0.iter_mut().zip(self.limbs.iter().chain([&self.count])) {
+            *bytes = limb.to_le_bytes();
         }
         Fingerprint(blake3::hash(&input).as_bytes().as_chunks().0[0])
     }

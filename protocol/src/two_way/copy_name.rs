@@ -16,6 +16,20 @@ pub(super) fn copy_name(file: &StateFile, label: &str, number: u64) -> String {
     name_with_note(split_extension(&file.name), &note, number, !file.content.logs.is_empty())
 }
 
+/// Returns the name of the file that `name` is a conflict copy of, if it has the form of one.
+pub fn name_without_conflict(name: &str) -> Option<String> {
+    parse_copy_name(name).map(|(original, _)| original)
+}
+
+/// Splits the name of a conflict copy into the name of its file and the label of its machine.
+pub fn parse_copy_name(name: &str) -> Option<(String, &str)> {
+    let (stem, rest) = name.rsplit_once(" (conflict, ")?;
+    let (label, rest) = rest.rsplit_once(", ")?;
+    let (time, extension) = rest.split_once(')')?;
+    let shape = time.replace(|letter: char| letter.is_ascii_digit(), "0");
+    shape.starts_with("0000-00-00 00.00").then(|| ([stem, extension].concat(), label))
+}
+
 /// Splits a file name into its stem and its extension, which includes the dot and may be empty.
 pub fn split_extension(name: &str) -> (&str, &str) {
     let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);

@@ -206,7 +206,8 @@ fn take_members(rest: &mut &[u8]) -> Result<Vec<ReportedMember>, SessionFrameErr
     }
     // Allocation is bounded by the bytes present, not by the declared count.
     let bytes = take(rest, count * MEMBER_BYTES)?;
-    let member = |mut bytes: &[u8]| {
+    let member = |bytes: &[u8; MEMBER_BYTES]| {
+        let mut bytes = &bytes[..];
         let peer = take_peer(&mut bytes)?;
         let ago = take(&mut bytes, 4)?;
         let complete = match bytes {
@@ -216,7 +217,7 @@ fn take_members(rest: &mut &[u8]) -> Result<Vec<ReportedMember>, SessionFrameErr
         };
         Ok(ReportedMember { peer, ago_seconds: u32::from_be_bytes([ago[0], ago[1], ago[2], ago[3]]), complete })
     };
-    bytes.chunks_exact(MEMBER_BYTES).map(member).collect()
+    bytes.as_chunks().0.iter().map(member).collect()
 }
 
 #[cfg(test)]

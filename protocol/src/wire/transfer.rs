@@ -36,6 +36,9 @@ const WANT: u8 = 0x10;
 const CHUNK: u8 = 0x11;
 const MISSING: u8 = 0x12;
 const COMPRESSED: u8 = 0x13;
+const SEEK: u8 = 0x14;
+const REDIRECT: u8 = 0x15;
+const BORROW: u8 = 0x16;
 const HAVE: u8 = 0x20;
 const HOLDINGS: u8 = 0x21;
 const OFFER: u8 = 0x30;
@@ -111,6 +114,17 @@ pub enum TransferMessage {
     Compressed(Bytes),
     /// The responder does not have the chunk.
     Missing,
+    /// Like a `Want` of one chunk, but may also be answered by `Redirect`.
+    Seek {
+        /// The chunk.
+        hash: Multihash,
+        /// Whether other readers of the chunk may be redirected to the sender.
+        lends: bool,
+    },
+    /// The responder is busy, and this peer has just sought the chunk.
+    Redirect(PeerId),
+    /// Like a `Want` of one chunk, but the receiver first waits briefly if it is fetching the chunk itself.
+    Borrow(Multihash),
     /// Asks which of 1 to [`MAX_HAVES`] chunks the peer holds; answered by a single `Holdings`.
     Have(Vec<Multihash>),
     /// One result per chunk of a `Have`, in order.
@@ -159,6 +173,9 @@ pub const fn limit(kind: u8) -> Option<u32> {
         HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT as usize,
         GREET | MISSING | KEPT | SEND | NO_SPACE => 0,
         WANT => MAX_WANTS * MULTIHASH_BYTES,
+        SEEK => MULTIHASH_BYTES + 1,
+        REDIRECT => PEER_BYTES,
+        BORROW => MULTIHASH_BYTES,
         CHUNK | COMPRESSED => MAX_CHUNK_BYTES,
         PUT_ALL => MAX_PUTS * (OFFER_BYTES + 4) + MAX_CHUNK_BYTES,
         HAVE => MAX_HAVES * MULTIHASH_BYTES,
@@ -183,14 +200,40 @@ pub const fn carries_chunk(kind: u8) -> bool {
 
 /// Returns whether the opener of a stream may send a frame of `kind` after its handshake.
 pub const fn is_request(kind: u8) -> bool {
-    matches!(kind, HANDSHAKE | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE | PUT_ALL)
+    matches!(
+        kind,
+        HANDSHAKE
+            | GREET
+            | WANT
+            | SEEK
+            | BORROW
+            | HAVE
+            | OFFER
+            | PUT
+            | RENEW
+            | TAKE
+            | GIVE_UP
+            | PUT_IN_RESERVE
+            | PUT_ALL
+    )
 }
 
 /// Returns whether the acceptor of a stream may send a frame of `kind`.
 pub const fn is_response(kind: u8) -> bool {
     matches!(
         kind,
-        HANDSHAKE | CHUNK | COMPRESSED | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED
+        HANDSHAKE
+            | CHUNK
+            | COMPRESSED
+            | MISSING
+            | REDIRECT
+            | HOLDINGS
+            | KEPT
+            | SEND
+            | NO_SPACE
+            | REFUSED
+            | RENEWED
+            | UNSUPPORTED
     )
 }
 
@@ -204,6 +247,9 @@ impl TransferMessage {
             Self::Chunk(_) => CHUNK,
             Self::Compressed(_) => COMPRESSED,
             Self::Missing => MISSING,
+            Self::Seek { .. } => SEEK,
+            Self::Redirect(_) => REDIRECT,
+            Self::Borrow(_) => BORROW,
             Self::Have(_) => HAVE,
             Self::Holdings(_) => HOLDINGS,
             Self::Offer(_) => OFFER,
@@ -249,6 +295,12 @@ impl TransferMessage {
                 hashes.iter().for_each(|hash| out.extend_from_slice(&hash.to_bytes()));
             }
             Self::Chunk(bytes) | Self::Compressed(bytes) => payload = bytes.clone(),
+            Self::Seek { hash, lends } => {
+                out.extend_from_slice(&hash.to_bytes());
+                out.put_u8(u8::from(*lends));
+            }
+            Self::Redirect(peer) => out.extend_from_slice(&peer.to_bytes()),
+            Self::Borrow(hash) => out.extend_from_slice(&hash.to_bytes()),
             Self::PutAll(chunks) => {
                 for (entry, bytes) in chunks {
                     // Only the last payload is returned to the caller, so each earlier payload is copied into `out`.
@@ -303,6 +355,9 @@ impl TransferMessage {
             COMPRESSED => Self::Compressed(body),
             PUT_ALL => decode_put_all(&body)?,
             MISSING => Self::Missing,
+            SEEK => decode_seek(&body)?,
+            REDIRECT => Self::Redirect(take_peer(&mut &body[..])?),
+            BORROW => Self::Borrow(take_hash(&mut &body[..])?),
             HAVE => Self::Have(decode_hashes(&body)?),
             HOLDINGS => Self::Holdings(decode_holdings(&body)?),
             OFFER => {
@@ -407,12 +462,27 @@ fn decode_offer(bytes: &[u8; OFFER_BYTES]) -> Result<ChunkRef, WireError> {
     Ok(ChunkRef { cid, length: check_length(u32::from_be_bytes(take(&mut rest)?))? })
 }
 
-fn decode_take(mut body: &[u8]) -> Result<TransferMessage, WireError> {
-    let peer = take::<PEER_BYTES>(&mut body)?;
-    let offer = body.try_into().map_err(|_| WireError::Truncated)?;
-    let source = decode_peer_id(&peer);
-    let source = source.ok_or(WireError::Value { field: "the first byte of a peer id", value: u32::from(peer[0]) })?;
-    Ok(TransferMessage::Take(source, decode_offer(offer)?))
+fn decode_take(body: &[u8]) -> Result<TransferMessage, WireError> {
+    let (mut source, offer) = body.split_at_checked(PEER_BYTES).ok_or(WireError::Truncated)?;
+    let offer = offer.try_into().map_err(|_| WireError::Truncated)?;
+    Ok(TransferMessage::Take(take_peer(&mut source)?, decode_offer(offer)?))
+}
+
+fn decode_seek(mut body: &[u8]) -> Result<TransferMessage, WireError> {
+    let hash = take_hash(&mut body)?;
+    match take(&mut body)? {
+        [lends @ (0 | 1)] => Ok(TransferMessage::Seek { hash, lends: lends == 1 }),
+        [other] => Err(WireError::Value { field: "lending", value: other.into() }),
+    }
+}
+
+fn take_peer(rest: &mut &[u8]) -> Result<PeerId, WireError> {
+    let peer = take::<PEER_BYTES>(rest)?;
+    decode_peer_id(&peer).ok_or(WireError::Value { field: "the first byte of a peer id", value: u32::from(peer[0]) })
+}
+
+fn take_hash(rest: &mut &[u8]) -> Result<Multihash, WireError> {
+    Multihash::from_bytes(&take::<MULTIHASH_BYTES>(rest)?).map_err(WireError::Address)
 }
 
 fn decode_give_up(mut body: &[u8]) -> Result<TransferMessage, WireError> {

@@ -236,9 +236,9 @@ fn cached_copy_stays_if_holders_silently_lost_theirs() {
     let assigned = assigned_to(&world, 0);
     let cached: Vec<Key> = held(&world, 0).difference(&assigned).copied().collect();
     let (damaged, intact) = cached.split_at(30);
-    for node in 1..10 {
+    for node in &mut world.nodes[1..10] {
         for key in damaged {
-            if let Some(kept) = world.nodes[node].disk.rows.get_mut(key) {
+            if let Some(kept) = node.disk.rows.get_mut(key) {
                 kept.held = false;
             }
         }

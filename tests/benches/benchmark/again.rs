@@ -10,7 +10,7 @@ use std::{
 };
 
 use p2p_tests::process::{Daemon, DaemonOptions, ScratchDir, timing::median, utf8};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     Setup,

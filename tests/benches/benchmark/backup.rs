@@ -51,7 +51,7 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
         run()
     });
     let peak = mebibytes(network[0].peak_memory());
-    row_with_goal("first backup / restic, s", beside_restic(first), "2.0");
+    row_with_goal("first backup / restic, s", beside_restic(first), "1.2");
     compare_space("  its size", &ours, &theirs, "1.1");
     row_with_goal("  more memory at the peak, MiB", format!("{:.0}", peak - at_rest), "400");
     let afterwards = memory_at_rest();
@@ -60,6 +60,11 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
         format!("{afterwards:.0} - {at_rest:.0} = {:.0}", afterwards - at_rest),
         "20",
     );
+
+    let verify = seconds(|| output(network[0].command(["backup", "verify", "usb"])));
+    let check = ["--no-cache", "check", "--read-data", "--repo", utf8(&ours), "--password-file", utf8(&password)];
+    let baseline = seconds(|| output(command("restic", check)));
+    row_with_goal("verify / restic, s", format!("{verify:.2} / {baseline:.2} = {:.2}", verify / baseline), "1.1");
 
     let again = |title: &str| {
         let mut report = Value::Null;

@@ -26,6 +26,21 @@ pub fn make_files(folder: &Path, prefix: &str, count: u64, bytes: u64) {
     (0..count).for_each(|number| make_file(&folder.join(format!("{prefix}-{number}")), bytes));
 }
 
+/// Writes `files` distinct text files of 1 to 4 KB, twenty to a folder in two levels, and returns their paths.
+pub fn make_notes(root: &Path, files: u64) -> Vec<PathBuf> {
+    let make = |number: u64| {
+        let folder = root.join(format!("part{}/folder{}", number / 400, number / 20 % 20));
+        fs::create_dir_all(&folder).expect("a writable directory");
+        let path = folder.join(format!("note{number}.txt"));
+        // A prime step spreads the sizes evenly.
+        make_file(&path, 500 + number * 4_099 % 1500);
+        let digits: String = fs::read(&path).expect("it exists").iter().map(|byte| format!("{byte:02x}")).collect();
+        fs::write(&path, digits).expect("a writable directory");
+        path
+    };
+    (0..files).map(make).collect()
+}
+
 /// Writes `files` small files of mixed sizes.
 pub fn make_tree(root: &Path, files: u64) {
     for number in 0..files {

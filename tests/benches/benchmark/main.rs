@@ -10,9 +10,12 @@ mod compare;
 mod dashboard;
 mod devices;
 mod engine;
+mod erase;
+mod far;
 mod figures;
 mod fleet;
 mod folders;
+mod friend;
 mod growth;
 mod heal;
 mod idle;
@@ -22,8 +25,10 @@ mod line;
 mod mount;
 mod network;
 mod rclone_mount;
+mod readers;
 mod real;
 mod sites;
+mod small;
 mod syncthing;
 mod transfer;
 mod two_way;
@@ -83,8 +88,18 @@ enum Benchmark {
     Archive(archive::ArchiveOptions),
     /// Three machines at home and three behind a slow line; needs root, iproute2 and socat
     Sites(sites::SitesOptions),
+    /// A backup at a friend's behind a distant line; needs root, iproute2 and socat
+    Friend(friend::FriendOptions),
     /// The mount of a light machine, beside `rclone mount`; needs FUSE
     Mount(mount::MountOptions),
+    /// Downloads and walks of a tree on a distant light machine, beside rsync; needs root, iproute2 and socat
+    Far(far::FarOptions),
+    /// Nine light machines that read one file, and a light machine beside a storing one; needs root and iproute2
+    Readers(readers::ReadersOptions),
+    /// Small reads and writes in the mount and over WebDAV, beside sshfs and rclone; needs FUSE and socat
+    Small,
+    /// Erasing one file from 100 versions of 50,000 files, beside `history`; one run
+    Erase,
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
     Dashboard(dashboard::DashboardOptions),
     /// A guest's sync with nextcloudcmd, HTTPS, and an upload in parts
@@ -126,7 +141,12 @@ fn main() -> ExitCode {
         Benchmark::Real(options) => real::run(setup, &options),
         Benchmark::Archive(options) => archive::run(setup, &options),
         Benchmark::Sites(options) => sites::run(setup, &options),
+        Benchmark::Friend(options) => friend::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
+        Benchmark::Far(options) => far::run(setup, &options),
+        Benchmark::Readers(options) => readers::run(setup, &options),
+        Benchmark::Erase => erase::run(setup),
+        Benchmark::Small => small::run(setup),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Devices => devices::run(setup),
         Benchmark::Compare(options) => compare::run(setup, &options),

@@ -59,14 +59,14 @@ pub fn run(setup: Setup, options: &SitesOptions) {
 }
 
 /// An Ethernet link between the two sides of a LAN, whose frames pass through a [`WanLink`] as datagrams.
-struct Line {
-    link: WanLink,
+pub struct Line {
+    pub link: WanLink,
     _ends: [Server; 2],
 }
 
 impl Line {
-    fn lay(lan: &Lan, work: &ScratchDir) -> Self {
-        let link = WanLink::new(ROUND_TRIP / 2, LINE_BYTES_PER_SECOND);
+    /// Moves the `far_side` of the LAN behind `link`. Its traffic counts as the link's upload.
+    pub fn lay(lan: &Lan, far_side: &[usize], link: WanLink, work: &ScratchDir) -> Self {
         let port = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port();
         let devices = ["home", "far"].map(|side| format!("{side}{}", std::process::id()));
         let end = |device: &str, socket: String| {
@@ -77,7 +77,7 @@ impl Line {
         };
         let home = end(&devices[0], format!("UDP4-LISTEN:{port},bind=127.0.0.1"));
         let far = end(&devices[1], format!("UDP4:127.0.0.1:{}", link.proxy_udp(port, 0)));
-        lan.partition(&FAR);
+        lan.partition(far_side);
         lan.adopt_line([&devices[0], &devices[1]]);
         Self { link, _ends: [home, far] }
     }
@@ -100,7 +100,7 @@ impl Sites {
     fn start(program: Program, has_far_site: bool) -> Self {
         let lan = Lan::new(HOME.len() + FAR.len(), IpVersion::V4);
         let work = ScratchDir::new("sites");
-        let line = Line::lay(&lan, &work);
+        let line = Line::lay(&lan, &FAR, WanLink::new(ROUND_TRIP / 2, LINE_BYTES_PER_SECOND), &work);
         let options = program.daemon().listen::<String>([]).environment("P2P_NODE_SITE", "home");
         let mut network = Network::found_with(lan.on(HOME[0], options), 1);
         for index in &HOME[1..] {

@@ -11,7 +11,7 @@ use std::{
 use p2p_tests::process::{
     Cluster, ScratchDir, TIMEOUT, link::WanLink, text, timing::median, tree, utf8, wait::check, wait_until,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::NODE;
 

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand::{Rng as _, rngs::StdRng, seq::IteratorRandom as _};
+use rand::{RngExt as _, rngs::StdRng, seq::IteratorRandom as _};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::ChaosRun;

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rand::{Rng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 use super::{COPIES, ChaosRun, checks, cluster::WipeKeeps, workload};
 use crate::process::wait::sleep_tick;

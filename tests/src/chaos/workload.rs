@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
 use super::{
     COPIES, ChaosRun, checks,

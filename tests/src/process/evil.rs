@@ -3,6 +3,8 @@
 //! It is a real libp2p node (identify, ping, Kademlia, gossipsub). Its transfer and catalogue frames are built directly
 //! from the byte layouts in `SPEC.md`, so it can send frames that the product's encoders refuse to produce.
 
+#![expect(unreachable_code, reason = "`derive(NetworkBehaviour)` passes on events whose type has no values")]
+
 mod frames;
 mod push;
 

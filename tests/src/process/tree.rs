@@ -12,7 +12,7 @@ use std::{
 };
 
 use blake3::{Hasher, OutputReader};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// Returns incompressible pseudo-random bytes, determined by `seed`.
 pub fn seeded_bytes(seed: u64, length: usize) -> Vec<u8> {

@@ -68,6 +68,6 @@ pub fn sleep_tick() {
 }
 
 /// Sleeps for a random time up to `max`, so that a fault hits at an arbitrary moment.
-pub fn sleep_random(rng: &mut impl rand::Rng, max: Duration) {
+pub fn sleep_random(rng: &mut impl rand::RngExt, max: Duration) {
     std::thread::sleep(max.mul_f64(rng.random_range(0.0..1.0)));
 }

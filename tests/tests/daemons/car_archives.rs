@@ -3,7 +3,7 @@
 use std::fs;
 
 use p2p_protocol::{
-    Chunk, Cid, Codec,
+    Chunk, Cid, Codec, HashCode, Multihash, SpelledCid,
     car::{self, CarItem, CarReader},
 };
 use p2p_tests::process::{
@@ -36,7 +36,7 @@ fn decode_car(bytes: &[u8]) -> (Vec<Cid>, Vec<Chunk>) {
     reader.push(bytes);
     while let Some(part) = reader.next_item().expect("valid CAR") {
         match part {
-            CarItem::Roots(named) => roots = named,
+            CarItem::Roots(named) => roots = named.iter().map(|root| root.cid).collect(),
             CarItem::Block(cid, bytes) => chunks.push(Chunk::verify(cid, bytes).expect("valid chunk")),
         }
     }
@@ -186,4 +186,24 @@ fn encrypted_content_is_exported_as_plaintext() {
         assert_eq!(text(&node.json(["import", utf8(&car)])["cid"]), open);
     }
     assert_eq!(fs::read_dir(node.data_dir().join("tmp")).map_or(0, Iterator::count), 0, "temporary files were left");
+}
+
+#[test]
+fn archive_with_old_style_cids_is_exported_as_it_was_imported() {
+    let block = |bytes: Vec<u8>| {
+        let cid = Cid { codec: Codec::DagPb, hash: Multihash::of(HashCode::Sha2_256, &bytes) };
+        (SpelledCid::v0_if(cid, true), bytes)
+    };
+    // A UnixFS file with the content "hi", and a directory that links to it as "a".
+    let file = block(b"\x0a\x08\x08\x02\x12\x02hi\x18\x02".to_vec());
+    let directory = block([b"\x12\x29\x0a\x22", &file.0.to_bytes()[..], b"\x12\x01a\x18\x0a\x0a\x02\x08\x01"].concat());
+    let root = directory.0.to_string();
+    assert!(root.starts_with("Qm"));
+    let mut archive = car::spelled_header(&[directory.0]);
+    for (cid, bytes) in [directory, file] {
+        archive.extend([car::spelled_prefix(cid, bytes.len() as u64), bytes].concat());
+    }
+    let node = NODE.daemon().start();
+    assert_eq!(import(&node, &archive).json()["cid"], root);
+    assert_eq!(export(&node, &root), archive);
 }

@@ -8,11 +8,11 @@ mod policy;
 
 use std::{fs, path::Path};
 
+use p2p_tests::drive::restic_id;
 use p2p_tests::{
     drive::DriveClient,
     process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, utf8, wait_until},
 };
-use sha2::{Digest as _, Sha256};
 
 use super::{NODE, shared_names::change};
 
@@ -41,7 +41,7 @@ fn cat(node: &Daemon, reference: &str) -> String {
 /// Saves a file of a repository as restic does, and returns its path.
 #[track_caller]
 fn restic_save(node: &Daemon, folder: &str, content: &str) -> String {
-    let path = format!("backup/{folder}/{:x}", Sha256::digest(content));
+    let path = format!("backup/{folder}/{}", restic_id(content));
     let response = DriveClient::new(node).request("POST", &format!("/restic/{path}"), &[], content.as_bytes());
     assert_eq!(response.status, 200, "{}", response.text());
     path

@@ -47,7 +47,11 @@ fn household_in_use_is_upgraded_one_machine_at_a_time_and_loses_nothing() {
         nas.run(line).ok();
     }
     for home in [&nas, &desk, &air, &pro] {
-        home.run("sync --two-way docs").ok();
+        // On a busy machine, the last release's first sync can fail with "try again".
+        wait_until("the folder is synced", TIMEOUT, || {
+            let done = home.run("sync --two-way docs");
+            check(done.code == 0, done)
+        });
         home.wait_for_docs("a=1 b=1 both=1 c=1 d=1");
     }
     settled([&nas.node, &desk.node, &air.node, &pro.node]);

@@ -228,6 +228,10 @@ fn upload_gives_the_same_cid_as_add() {
     let refusal = client.request("POST", "/api/v1/upload?job=1", &tar, sparse.get_ref()).text();
     assert!(refusal.contains("without --sparse"), "{refusal}");
 
+    let overlong = archive(&[(&"n".repeat(4 << 20), b"")]);
+    let refusal = client.request("POST", "/api/v1/upload?job=1", &tar, &overlong).text();
+    assert!(refusal.contains("over 1 MiB long"), "{refusal:.300}");
+
     // Truncated, escaping and empty archives are refused.
     for (what, sent) in [
         ("half", &sent[..sent.len() / 2]),

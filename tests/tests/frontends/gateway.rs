@@ -90,7 +90,7 @@ fn gateway_serves_only_reads_by_cid() {
 
     // A directory serves its index.html, or else a listing with escaped names.
     let page = gateway.get(&format!("/ipfs/{cid}/page/"));
-    assert_eq!((page.header("content-type"), page.text().as_str()), ("text/html; charset=utf-8", "<h1>a page</h1>"));
+    assert_eq!((page.header("content-type"), page.text().as_str()), ("text/html", "<h1>a page</h1>"));
     let moved = gateway.request(&format!("/ipfs/{cid}?x=1"), &[]);
     assert_eq!((moved.status, moved.header("location")), (301, format!("/ipfs/{cid}/?x=1").as_str()));
     let listing = gateway.get(&format!("/ipfs/{cid}/"));

@@ -1,12 +1,12 @@
 //! Tests the restic frontend with the requests of restic's REST protocol.
 
+use p2p_tests::drive::restic_id;
 use p2p_tests::{drive::DriveClient, process::UserHome};
-use sha2::{Digest as _, Sha256};
 
 use crate::laptop_and_nas;
 
 fn address(kind: &str, content: &str) -> String {
-    format!("/restic/backup/{kind}/{:x}", Sha256::digest(content))
+    format!("/restic/backup/{kind}/{}", restic_id(content))
 }
 
 fn init(home: &UserHome) -> DriveClient {

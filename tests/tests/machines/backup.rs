@@ -1,10 +1,12 @@
 //! Tests backups to restic repositories outside the network. The real restic verifies each backup: it checks the
 //! repository, and its restore must equal the output of `get`.
 
+mod erase;
 mod fault_table;
 mod faults;
 mod faulty_server;
 mod folders;
+mod friends;
 mod interruptions;
 mod logins;
 mod recovery;
@@ -62,9 +64,11 @@ pub fn trials() -> Vec<Trial> {
         trial_with("backup::latest_is_right_after_a_clock_was_ahead", &["restic", "python3", "faketime"], wrong_clock),
     ];
     let modules = [
+        erase::trials(),
         fault_table::trials(),
         faults::trials(),
         folders::trials(),
+        friends::trials(),
         logins::trials(),
         interruptions::trials(),
         recovery::trials(),

@@ -1,5 +1,7 @@
 //! Tests of the dashboard in a real browser. They are reported as ignored without Chromium and chromedriver.
 
+mod backups;
+mod claims;
 mod devices;
 mod editing;
 mod engines;
@@ -9,6 +11,8 @@ mod household;
 mod past;
 mod photos;
 mod remedies;
+mod settings;
+mod slips;
 mod uploads;
 
 use std::{env, fs};
@@ -46,6 +50,8 @@ pub fn trials() -> Vec<Trial> {
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
     let modules = [
+        backups::trials(),
+        claims::trials(),
         devices::trials(),
         editing::trials(),
         finding::trials(),
@@ -54,9 +60,17 @@ pub fn trials() -> Vec<Trial> {
         household::trials(),
         past::trials(),
         photos::trials(),
+        settings::trials(),
+        slips::trials(),
         uploads::trials(),
     ];
     trials.extend(modules.into_iter().flatten().map(|(name, test)| trial(name, test)));
+    let needed = &["chromedriver", "chromium", "faketime"];
+    trials.push(crate::trial_with(
+        "browser::last_copy_is_the_headline_and_not_an_idle_phone",
+        needed,
+        claims::last_copy,
+    ));
     trials.extend(engines::trials());
     trials
 }
@@ -116,9 +130,10 @@ fn change_role() {
     browser.open_view("Machines");
     browser.wait_for_text("#machines .folder-state[title*='last saved']", "<b>Mail: up to date");
     browser.open_view("This machine");
-    browser.click("#role button", "Make it light");
+    browser.paste("[name=role]", "light");
+    browser.click("#settings button", "Save");
     browser.wait_for_text("dialog", "Files will be on only 1 machine, but 3 copies are wanted.");
-    browser.click("dialog button", "Change the role");
+    browser.click("dialog button", "Save");
     browser.wait("the dialog has closed", "!document.querySelector('dialog')");
     wait_until("the node has the new role", TIMEOUT, || {
         let status = cluster[0].run_json(["status"]).json();
@@ -168,7 +183,7 @@ fn archive() {
     cluster.join(NODE.daemon().arguments(["--archive", "--label", "<b>pi"]));
     browser.wait_for_text("#archives", "Archive: <b>pi has everything as of ");
     cluster[2].run(["backup", "add", "usb", utf8(&work.join("usb"))]).ok();
-    browser.wait_for_text("#backups", "Backup: usb on <b>pi is complete as of ");
+    browser.wait_for_text("#backups", "usb on <b>pi is complete as of ");
     browser.assert_accessible("archive");
 }
 

@@ -3,15 +3,25 @@
 //! Each page becomes one script for `bash -e`. Only the dashboard's port, the date, a disk path and printed
 //! placeholders are substituted.
 
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{
+    fs,
+    os::unix::{
+        fs::{PermissionsExt as _, chown, symlink},
+        process::CommandExt as _,
+    },
+    path::Path,
+};
 
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::{DriveClient, local_command},
-    process::{CommandOutput, ScratchDir},
+    process::{CommandOutput, ScratchDir, namespace, reaper},
 };
 
 use crate::{NODE, trial_with};
+
+/// A user id that is unused on real machines.
+const ORDINARY_USER: u32 = 61_005;
 
 /// Prefixes of the lines that are not run. The command line's own tests check that the `p2p-node` lines among them
 /// parse.
@@ -94,6 +104,24 @@ const FIRE: &str = r#"
         esac
     }"#;
 
+/// A setup script for two households. The `friend` commands run in the other one, CODE stands for the code that was
+/// printed last, and the house burns before the restore.
+const FRIENDS: &str = r#"
+    [ $(id -u) != 0 ]
+    start neighbour; start nas-2; mv nas-2/recovery.txt .
+    p2p-node sync --two-way Documents
+    p2p-node() {
+        case "$1 $2" in
+            "friend add") code=$(command p2p-node --data-dir neighbour "$@") ;;
+            "friend rewind") command p2p-node --data-dir neighbour "${@:1:3}" $fire ;;
+            "backup restore")
+                fire=$(date -u +%FT%T.%3NZ)
+                command p2p-node stop; rm -r Documents; start heir; mv heir/recovery.txt new-recovery.txt
+                command p2p-node "${@/CODE/$code}" ;;
+            *) command p2p-node "${@/CODE/$code}" ;;
+        esac
+    }"#;
+
 const DEAD_DISK: &str = r#"
     echo secret >password.txt
     p2p-node add --name Photos holiday
@@ -131,7 +159,13 @@ fn scenario(page: &str) -> (&'static str, &'static str) {
         "disk-dies" => (DEAD_DISK, "p2p-node get Photos back; diff -r holiday back"),
         "drive" => ("", "rclone check --download Music store:Music"),
         "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
+        "erase" => (
+            "echo scan >Documents/passport.jpg; p2p-node sync --two-way Documents
+            p2p-node() { [ \"$1 $2\" != 'erase --confirm' ] || set -- \"$@\" --help; command p2p-node \"$@\"; }",
+            "test -s Documents/taxes/2025.ods; ! p2p-node cat Documents@1/passport.jpg",
+        ),
         "fire" => (FIRE, "test -s Documents/taxes/2025.ods; diff -r Documents/taxes rescued/Documents/taxes"),
+        "friends" => (FRIENDS, "test -s Documents/taxes/2025.ods"),
         "getting-back" => (
             "for n in 1 2 3; do echo $n >Documents/notes.txt; [ $n != 3 ] || rm -r Documents/taxes; p2p-node sync Documents; done
             versions holiday 2 holiday; p2p-node rm holiday/2024",
@@ -215,11 +249,22 @@ fn run(page: &str, script: &str) -> Result<(), String> {
     for folder in ["bin", "home"] {
         fs::create_dir(work.join(folder)).expect("create dir");
     }
-    symlink(NODE.0, work.join("bin/p2p-node")).expect("link the program");
+    let program = work.join("bin/p2p-node");
+    let mut shell = local_command("bash", &work.join("home"));
+    if before == FRIENDS && namespace::skip_reason().is_none() {
+        // The build directory may be closed to other users.
+        fs::copy(NODE.0, program).expect("copy the program");
+        for directory in [reaper::root(), work.path()] {
+            fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).expect("an own directory");
+        }
+        chown(work.join("home"), Some(ORDINARY_USER), Some(ORDINARY_USER)).expect("root may give it away");
+        shell.uid(ORDINARY_USER).gid(ORDINARY_USER);
+    } else {
+        symlink(NODE.0, program).expect("link the program");
+    }
     let script = script.replace("127.0.0.1:4280", &DriveClient::new(&cluster[0]).address.to_string());
     let script = script.replace("/media/usb", "~/media/usb");
-    let nas = if before.contains("lose_nas") { MORTAL_NAS } else { "" };
-    let mut shell = local_command("bash", &work.join("home"));
+    let nas = if before.contains("lose_nas") || before == FRIENDS { MORTAL_NAS } else { "" };
     // restic would ask for its password on a terminal.
     shell
         .env("RESTIC_PASSWORD", "test")

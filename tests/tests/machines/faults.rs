@@ -17,7 +17,7 @@ use p2p_tests::process::{
     wait::{check, sleep_random},
     wait_until,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::NODE;
 

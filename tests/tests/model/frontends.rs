@@ -502,7 +502,7 @@ pub async fn sync_stop(world: &mut World, step: &Step) -> Verdict {
 
 /// Returns the path of a restic file in REST requests, and its path in the stored repository.
 fn restic_paths(kind: &str, content: &str) -> (String, String) {
-    let id: String = Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = p2p_tests::drive::restic_id(content);
     let stored = if kind == "data" { format!("data/{}/{id}", &id[..2]) } else { format!("{kind}/{id}") };
     (format!("{kind}/{id}"), stored)
 }

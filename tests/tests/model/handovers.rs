@@ -112,7 +112,8 @@ pub async fn outlast_their_versions(world: &mut World, seed: u64) -> Verdict {
         let mut is_kept = false;
         for path in &paths {
             let listed = client.library.fs().past().path_history(&format!("{NAME}/{path}")).await;
-            for listed in listed.map(|(_, versions)| versions).unwrap_or_default() {
+            for listed in listed.unwrap_or_default() {
+                let path = listed.path.join("/");
                 let Publication { publisher, version, .. } = listed.version;
                 let read = client.cat(&format!("{publisher}/{NAME}@{version}/{path}")).await;
                 is_kept |= read.is_ok_and(|read| read == content);

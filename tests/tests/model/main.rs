@@ -22,6 +22,7 @@
 //! advice.rs          checks that following the findings leads back to "Safe"
 //! unseen_changes.rs  changes unknown to a share link, open file, device or backup
 //! given_patterns.rs  changes that could expose an excluded file
+//! erasure.rs         erasing a path from the history that a trace has made
 //! side_effects.rs    operations on one entry that affect another
 //! ```
 //!
@@ -31,6 +32,7 @@
 mod accidents;
 mod advice;
 mod departures;
+mod erasure;
 mod events;
 mod frontends;
 mod given_patterns;
@@ -201,6 +203,12 @@ fn unhealed_traces_make_progress() {
     check_seeds(steps::draw_unhealed);
 }
 
+#[test]
+#[ignore = "run by .ci/run"]
+fn erasing_removes_one_path_and_nothing_else() {
+    check_seeds(steps::draw_erasure);
+}
+
 /// Regression seeds. A machine that had been suspended wrongly treated another machine as silent for minutes, both in
 /// its status and in its list of known peers (1004, 1024). Another machine's version with the same number hid a file in
 /// the trash (116020).
@@ -209,6 +217,17 @@ fn unhealed_traces_make_progress() {
 fn seeds_that_found_a_fault() {
     for seed in [1004, 1024, 116_020] {
         if let Err(report) = check(seed, steps::draw_two_way(seed), FinalRemoval::ThroughTrash) {
+            panic!("\n{report}");
+        }
+    }
+}
+
+/// Regression seeds. Two machines' versions with one number had the erased file, and the trash renamed one of them.
+#[test]
+#[ignore = "run by .ci/run"]
+fn seeds_that_left_an_erased_file() {
+    for seed in [108_082, 108_195] {
+        if let Err(report) = check(seed, steps::draw_erasure(seed), FinalRemoval::ThroughTrash) {
             panic!("\n{report}");
         }
     }

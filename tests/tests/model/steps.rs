@@ -6,14 +6,14 @@ use std::{collections::BTreeMap, fmt};
 
 use futures::future::LocalBoxFuture;
 use rand::{
-    Rng as _, SeedableRng as _,
+    RngExt as _, SeedableRng as _,
     rngs::StdRng,
     seq::{IndexedRandom as _, SliceRandom as _},
 };
 
 use super::{
-    World, accidents, advice, events, frontends, given_patterns, groups, ignored, invariants::Verdict, neglect,
-    progress, side_effects, slow_transfers, truth, two_way, unseen_changes,
+    World, accidents, advice, erasure, events, frontends, given_patterns, groups, ignored, invariants::Verdict,
+    neglect, progress, side_effects, slow_transfers, truth, two_way, unseen_changes,
 };
 use crate::machines::{LABELS, Machine};
 
@@ -31,6 +31,8 @@ const SLOW_TRANSFERS_PER_SEED: u64 = 2;
 /// waiting than on its steps.
 const STEPS_BEFORE_FAULTS: usize = 10;
 const STEPS_DURING_FAULTS: usize = 5;
+
+const STEPS_BEFORE_ERASURE: usize = 15;
 
 /// Returns whether an entry of `ls` is a name, rather than the label of unnamed content.
 pub fn is_name(listed: &str) -> bool {
@@ -169,8 +171,8 @@ static TABLE: &[Row] = table![
     "heal"            Machine     5  events::heal,
 ];
 
-/// The rows that only [`draw_unhealed`] and the fixed scenarios use. Adding a row to [`TABLE`] instead would change
-/// every seed's trace.
+/// The rows that only [`draw_unhealed`], [`draw_erasure`] and the fixed scenarios use. Adding a row to [`TABLE`]
+/// instead would change every seed's trace.
 static UNHEALED: &[Row] = table![
     "discard"         NewName     0  neglect::discard,
     "discard-file"    NewName     0  neglect::discard_file,
@@ -186,6 +188,7 @@ static UNHEALED: &[Row] = table![
     "follow-advice"   Machine     0  advice::follow,
     "drain-others"    Folder      0  accidents::others_drain_onto_a_bad_disk,
     "git-clean"       TwoWay      0  ignored::remove_record,
+    "erase"           Folder      0  erasure::erase,
     "new-network"     Machine     0  accidents::new_network,
 ];
 
@@ -400,6 +403,23 @@ pub fn draw_unhealed(seed: u64) -> Vec<Step> {
     // Only one machine may sync each name, because two would stall. A fixed scenario covers that case.
     let mut syncing = BTreeMap::new();
     trace.retain(|step| step.row.word != "sync" || *syncing.entry(step.name).or_insert(step.machine) == step.machine);
+    trace
+}
+
+/// Generates a trace that ends by erasing a path. Half of these traces use the two-way folder.
+pub fn draw_erasure(seed: u64) -> Vec<Step> {
+    let mut rng = StdRng::seed_from_u64(!seed);
+    let is_two_way = rng.random_bool(0.5);
+    let is_drawn = |row: &Row| match row.word {
+        "wait-day" | "wait-trash" | "holiday" => false,
+        _ => row.target == Target::Machine || is_two_way == (row.target == Target::TwoWay),
+    };
+    let mut trace = draw_from(seed, if is_two_way { TWO_WAY_START } else { START }, is_drawn);
+    trace.truncate(trace.len() - STEPS_PER_SEED + STEPS_BEFORE_ERASURE);
+    let name = if is_two_way { two_way::NAME } else { FOLDERS[0] };
+    let [machine, path] = [&LABELS, &PATHS].map(|choices| choices[rng.random_range(0..choices.len())]);
+    let pace = if rng.random_bool(0.3) { format!("killed-{}", rng.random_range(0..60)) } else { "hurried".to_owned() };
+    trace.extend(parse(&format!("{machine} erase {name}/{path} {pace}")));
     trace
 }
 

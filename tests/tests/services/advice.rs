@@ -8,6 +8,7 @@ mod copies;
 mod devices;
 mod disks;
 mod folders;
+mod friends;
 mod identities;
 mod losses;
 mod repairing;

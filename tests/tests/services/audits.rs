@@ -34,7 +34,7 @@ use p2p_protocol::{
         version::protocol_name,
     },
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
 const K: usize = 3;

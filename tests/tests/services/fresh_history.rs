@@ -31,7 +31,7 @@ use p2p_protocol::{
     manifest::ChunkListing,
 };
 use p2p_tests::process::default_join_code;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
 const K: u8 = 3;

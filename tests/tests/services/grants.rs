@@ -13,7 +13,7 @@ use p2p_node::{
     },
     daemon::identity::scope::LoginScope,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
 
 use crate::{

@@ -15,9 +15,9 @@ use p2p_node::{
     net::simulated::LinkProfile,
 };
 use p2p_protocol::placement::PairPolicy;
+use p2p_tests::drive::restic_id;
 use p2p_tests::process::ScratchDir;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -61,7 +61,12 @@ impl Household {
     }
 
     pub async fn found_with(count: usize, configure: impl Fn(&mut Settings)) -> Self {
-        Self::start(crate::machines::NEAR, count, configure).await
+        Self::start(crate::machines::NEAR, 1, count, configure).await
+    }
+
+    /// Starts a household of one machine, whose identity differs from those of other `seed`s. The default seed is 1.
+    pub async fn found_next_door(seed: u64) -> Self {
+        Self::start(crate::machines::NEAR, seed, 1, |_| ()).await
     }
 
     /// Like [`found`](Self::found), but sets `--replicas 3` on all present and future machines, so that two copies do
@@ -76,12 +81,12 @@ impl Household {
     }
 
     pub async fn found_over(link: LinkProfile, count: usize) -> Self {
-        Self::start(link, count, |_| ()).await
+        Self::start(link, 1, count, |_| ()).await
     }
 
-    async fn start(link: LinkProfile, count: usize, configure: impl Fn(&mut Settings)) -> Self {
+    async fn start(link: LinkProfile, seed: u64, count: usize, configure: impl Fn(&mut Settings)) -> Self {
         let work = ScratchDir::new("household");
-        let machines = Machines::found_over(link, work.path(), 1, count, |settings| {
+        let machines = Machines::found_over(link, work.path(), seed, count, |settings| {
             settings.duty.grace = GRACE;
             settings.trash_period = TRASH_PERIOD;
             configure(settings);
@@ -180,7 +185,7 @@ impl Household {
 
     /// Saves a file of the repository as restic does, and returns its reference.
     pub async fn restic_save(&self, machine: Machine, folder: &str, content: &str) -> String {
-        let path = format!("backup/{folder}/{:x}", Sha256::digest(content));
+        let path = format!("backup/{folder}/{}", restic_id(content));
         let request = format!("POST /restic/{path}");
         self.on(machine).http(Login::Restic, &request, content.to_owned()).await.expect("it is saved");
         path

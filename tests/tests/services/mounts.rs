@@ -363,3 +363,27 @@ async fn open_log_is_saved_within_a_minute_and_its_removed_directory_returns_pri
     let top = home.on(NAS).library.fs().view_entry("docs").await.unwrap();
     assert_eq!(top.view.lookup(&["own".to_owned()]).await.unwrap().unwrap().annotation.metadata.mode, Some(0o700));
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeated_lookups_do_not_change_what_a_folder_lists() {
+    let home = Household::found(1).await;
+    home.save(NAS, "docs", "text").await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let list = async |path: &str| {
+        let mut names = Vec::new();
+        let mut add = |name: &str, _| {
+            names.push(name.to_owned());
+            true
+        };
+        mounted.tree.read_directory(mounted.find(path).await.unwrap(), 1, 0, &mut add).await.unwrap();
+        names.split_off(2)
+    };
+    let versions = list("docs/.versions").await;
+    for _ in 0..20 {
+        mounted.find(&format!("docs/.versions/{}/text", versions[0])).await.unwrap();
+    }
+    assert_eq!(list("docs/.versions").await, versions);
+    assert_eq!(list("docs").await, ["text"]);
+    home.put(NAS, "docs/new", "new").await;
+    assert_eq!(list("docs").await, ["new", "text"]);
+}

@@ -2,13 +2,14 @@
 //! its new name.
 
 use p2p_node::{
-    api::commands::{edit::MvRequest, pin::PinRequest},
+    api::commands::{edit::MvRequest, pin::PinRequest, removed::LsRemovedInsideRequest},
     settings::MachineRole,
 };
 use p2p_node_mount::MountFaultKind;
 use serde_json::json;
 
 use crate::{
+    advice::run,
     client::{Client, Login, Tree},
     household::{DESK, Household, NAS, until},
     mounted::Mounted,
@@ -80,12 +81,6 @@ async fn a_drive_ends_no_history_by_moving_a_name_into_a_folder() {
     assert_eq!(mounted.rename("thesis", "archive/thesis").await.unwrap_err().kind, MountFaultKind::NotPermitted);
     let refusal = home.on(NAS).http(Login::Drive, "MOVE /dav/thesis /dav/archive/thesis", "").await.unwrap_err();
     assert_eq!(refusal.status, Some(403));
-
-    mounted.mkdir(".Trash-1000").await.unwrap();
-    mounted.rename("thesis", ".Trash-1000/thesis").await.unwrap();
-    mounted.rename(".Trash-1000/thesis", "thesis").await.unwrap();
-    home.wait_for_empty_trash().await;
-    home.wait_for_file("thesis@1/text", "1").await;
 }
 
 const TRIP: [(&str, &str); 3] = [("monday/photo", "monday"), ("friday/photo", "friday"), ("text", "friday")];
@@ -172,4 +167,48 @@ async fn a_pin_follows_a_rename_that_it_slept_through() {
         let pins = home.on(DESK).library.services().pin.list_all().expect("the store works");
         assert_eq!(Vec::from_iter(pins.iter().map(|pin| pin.content.name.as_deref())), [Some(name)]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_history_of_a_file_follows_it_and_no_other_file() {
+    let home = Household::found(1).await;
+    let nas = home.on(NAS);
+    home.save(NAS, "docs", "unrelated").await;
+    home.put(NAS, "docs/draft", "an earlier file").await;
+    mv(&nas, "docs/draft", "docs/other").await;
+    home.put(NAS, "docs/draft", "one").await;
+    home.put(NAS, "docs/draft", "two").await;
+    nas.http(Login::Drive, "MKCOL /dav/docs/old", "").await.expect("it is created");
+    mv(&nas, "docs/draft", "docs/old/final").await;
+    mv(&nas, "docs/old", "docs/new").await;
+    let lines = nas.history("docs/new/final").await.expect("it has a history");
+    let paths = Vec::from_iter(lines.iter().filter_map(|line| line.path.as_deref()));
+    assert_eq!(paths, ["new/final", "old/final", "draft", "draft"]);
+    assert_eq!(nas.cat(&format!("docs@{}/draft", lines[3].version)).await.unwrap(), "one");
+    let lines = nas.history("docs/draft").await.expect("it has a history");
+    assert_eq!(lines[0].moved_to.as_deref(), Some("old/final"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_move_on_a_disk_is_recognised_although_it_records_a_mode() {
+    let mut home = Household::found(1).await;
+    home.sh(NAS, "put text 1");
+    home.write(NAS, "backup/text", "2");
+    for line in ["sync ~/docs --two-way", "sync ~/backup"] {
+        run(&mut home, NAS, line).await;
+    }
+    for file in ["draft", "photo"] {
+        home.put(NAS, &format!("docs/{file}"), file).await;
+    }
+    until("they are on the disk", async || home.sh(NAS, "ls").contains("photo")).await;
+    home.sh(NAS, "mv draft final; mv photo ../backup");
+    for line in ["sync ~/docs", "sync ~/backup"] {
+        run(&mut home, NAS, line).await;
+    }
+    let nas = home.on(NAS);
+    let lines = nas.history("docs/final").await.expect("it has a history");
+    assert_eq!(Vec::from_iter(lines.iter().filter_map(|line| line.path.as_deref())), ["final", "draft"]);
+    let trash = nas.command::<LsRemovedInsideRequest>(json!({ "reference": "docs" })).await.expect("it is listed");
+    let photo = trash.iter().find(|line| line.path == "photo").expect("it has left the folder");
+    assert_eq!(photo.moved_to.as_deref(), Some("backup/photo"));
 }

@@ -30,7 +30,7 @@ use p2p_protocol::{
     manifest::ChunkListing,
     replication,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{sync::watch, time::sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);

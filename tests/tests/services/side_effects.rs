@@ -31,14 +31,13 @@ async fn looking_at_a_file_stops_no_add_and_a_save_still_claims() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_trash_of_file_managers_works_on_every_machine() {
-    let home = Household::found(2).await;
-    Mounted::on(&home.on(NAS)).await.mkdir(".Trash-1000").await.unwrap();
-    for (machine, name) in [(NAS, "hers"), (DESK, "his")] {
-        home.save(machine, name, name).await;
-        let mounted = Mounted::on(&home.on(machine)).await;
-        mounted.write(&format!(".Trash-1000/{name}.trashinfo"), "info").await.unwrap();
-        mounted.rename(&format!("{name}/text"), &format!(".Trash-1000/{name}")).await.unwrap();
-        home.wait_for_file(&format!(".Trash-1000/{name}"), name).await;
+async fn a_file_manager_cannot_create_its_trash_in_a_drive() {
+    let home = Household::found(1).await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    for name in [".Trash-1000", ".Trash", ".Trashes"] {
+        mounted.mkdir(name).await.expect_err("the store has its own trash");
+        home.on(NAS).http(Login::Drive, &format!("MKCOL /dav/{name}"), "").await.expect_err("so has WebDAV");
     }
+    mounted.mkdir(".Trash-talk").await.unwrap();
+    assert_eq!(home.on(NAS).ls().await.len(), 1);
 }

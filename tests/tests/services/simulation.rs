@@ -26,7 +26,7 @@ use p2p_protocol::{
     manifest::ChunkListing,
     replication,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::time::Instant;
 
 const K: u8 = 3;

@@ -12,7 +12,7 @@ use p2p_node::{
     settings::MachineRole,
 };
 use p2p_tests::{nodes::follower::Follower, process::tree::incompressible_text};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 use tokio::time::{advance, sleep};
 

@@ -307,3 +307,16 @@ async fn the_daemon_verifies_each_folder_within_the_scrub_period() {
         home.wait_for_file("docs/file", "3\n").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn twins_in_two_unicode_forms_and_very_deep_paths_are_explained() {
+    let deep = "for n in $(seq 510); do mkdir 1234567; cd -P 1234567; done; echo deep >f";
+    for setup in ["put B\u{fc}ro/stored 1; put Bu\u{308}ro/other 2", &format!("bash -c '{deep}'")] {
+        let home = Household::found(2).await;
+        home.sh(DESK, setup);
+        let request = json!({ "path": home.machines.home(DESK, "docs"), "two_way": true, "options": {}, "confirm": false, "replace": false });
+        home.on(DESK).command::<p2p_node::api::commands::sync::SyncStartRequest>(request).await.expect("it is saved");
+        let report = verify(&home).await;
+        assert_eq!((report.equal, unexplained(&report)), (1, Vec::new()), "{setup}");
+    }
+}

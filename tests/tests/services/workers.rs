@@ -50,6 +50,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("merger", DESK, "merging the changes to shared"),
     ("shelving", NAS, "freeing the memory of large folders"),
     ("drops", NAS, "listing the versions that other machines prune"),
+    ("erasures", NAS, "erasing files from history"),
     ("publisher", NAS, "publishing the changes to drive"),
     ("settler", NAS, "checking its edits of edited against those of other machines"),
     ("outbox", DESK, "handing its copies over to other machines"),
@@ -134,6 +135,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     home.put(NAS, "edited/new", "new").await;
     nas.library.end_login("lost".to_owned()).await.expect("it is saved");
     nas.library.services().catalogue.member_list().notify();
+    nas.library.fs().past().review_erasures();
     for number in 0..900 {
         home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
     }

@@ -11,6 +11,7 @@ fn no_seed_makes_its_target_fail() {
         ("git_config", fuzzing::git_config as fn(&[u8])),
         ("git_objects", fuzzing::git_objects),
         ("database_log", fuzzing::database_log),
+        ("friend", fuzzing::friend),
         ("patterns", fuzzing::patterns),
         ("pictures", fuzzing::pictures),
         ("webdav", fuzzing::webdav),

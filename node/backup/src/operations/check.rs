@@ -1,12 +1,16 @@
 //! Verifies a backup by reading it as a disaster recovery would: with only the password, and without the local cache.
 
+use crate::bridge::worker_threads;
+use pariter::IteratorExt as _;
+use rustic_core::Id;
+use std::thread;
 use std::{collections::BTreeSet, path::PathBuf};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::keyless::is_keyless;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rustic_core::{
     FileType,
     repofile::{BlobType, Node},
@@ -146,11 +150,21 @@ impl<'a> BackupCheck<'a> {
         let total_bytes = Some(unread.values().map(|size| u64::from(*size)).sum());
         job.progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
         // Only indexed packs are checked. An unindexed pack is a leftover from an interrupted run.
+        let mut packs = Vec::new();
         each_indexed(session, |pack| {
-            let Some(size) = unread.remove(&*pack.id) else { return Ok(()) };
-            check_pack(session, *pack.id, &Vec::from_iter(PackedBlob::all_in(pack)))?;
-            outcome.bytes += u64::from(size);
-            job.progress.send_modify(|progress| progress.bytes = outcome.bytes);
+            let size = unread.remove(&*pack.id);
+            packs.extend(size.map(|size| (*pack.id, size, Vec::from_iter(PackedBlob::all_in(pack)))));
+            Ok(())
+        })?;
+        let session = &*session;
+        let check = |(pack, size, blobs): (Id, u32, Vec<PackedBlob>)| check_pack(session, pack, &blobs).map(|_| size);
+        thread::scope(|scope| {
+            for size in
+                packs.into_iter().parallel_map_scoped_custom(scope, |options| options.threads(worker_threads()), check)
+            {
+                outcome.bytes += u64::from(size?);
+                job.progress.send_modify(|progress| progress.bytes = outcome.bytes);
+            }
             Ok(())
         })
     }
@@ -184,12 +198,21 @@ impl<'a> BackupCheck<'a> {
                 }
             }
         }
-        sample.files.iter().try_for_each(|file| self.compare(&repository, file))
+        let check = &*self;
+        let compare = |file| check.compare(&repository, file);
+        let compared: Vec<bool> = thread::scope(|scope| {
+            let files = sample.files.iter();
+            files
+                .parallel_map_scoped_custom(scope, |options| options.threads(worker_threads()), compare)
+                .collect::<Result<_>>()
+        })?;
+        self.outcome.compared_files += compared.into_iter().map(u64::from).sum::<u64>();
+        Ok(())
     }
 
     /// Restores a random part of a file, and compares it with the stored one if the snapshot's version is still
-    /// current.
-    fn compare(&mut self, repository: &IndexedRepository, file: &SampledFile<'_>) -> Result<()> {
+    /// current. Returns whether it was compared.
+    fn compare(&self, repository: &IndexedRepository, file: &SampledFile<'_>) -> Result<bool> {
         let blobs = file.node.content.as_deref().unwrap_or_default();
         let first = rand::rng().random_range(0..=blobs.len().saturating_sub(RESTORE_TEST_BLOBS));
         let mut offset = 0;
@@ -204,11 +227,11 @@ impl<'a> BackupCheck<'a> {
             let Some(bytes) = bytes else {
                 let pack = self.session.backend.outcome(repository.get_index_entry(blob))?.pack;
                 self.job.faults.note(RepositoryPart::Data.file(*pack), FileFault::Changed);
-                return self.session.connection.check_faults();
+                return self.session.connection.check_faults().map(|()| false);
             };
             restored.extend(bytes);
         }
-        let Some(current) = file.current.filter(|current| !is_keyless(&current.version)) else { return Ok(()) };
+        let Some(current) = file.current.filter(|current| !is_keyless(&current.version)) else { return Ok(false) };
         let inside = file.path[current.path.split('/').count().min(file.path.len())..].to_vec();
         let fs = self.job.fs().clone();
         let version = current.version.clone();
@@ -221,12 +244,9 @@ impl<'a> BackupCheck<'a> {
             Some(stored) if stored.concat() != restored => {
                 Err(BackupError::Damaged(format!("a file in {} differs from the stored one", current.shown())))
             }
-            Some(_) => {
-                self.outcome.compared_files += 1;
-                Ok(())
-            }
+            Some(_) => Ok(true),
             // The network has lost the file, so there is nothing to compare. That is not a fault of the backup.
-            None => Ok(()),
+            None => Ok(false),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Lists what backups need from the rest of the node.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
@@ -15,8 +15,9 @@ use p2p_node_vfs::{Fs, FsEntry};
 use crate::{
     bridge::RuntimeBridge,
     error::Result,
+    friendship::link::FriendLinks,
     repository::{connection::TargetConnection, faults::FileFaults, snapshot::short_hash},
-    storage::{self, target::BackupTarget},
+    storage::{self, TargetAccess, target::BackupTarget},
 };
 
 /// The services and settings that backups depend on.
@@ -31,6 +32,7 @@ pub struct BackupDeps {
     pub network_id: String,
     /// The bandwidth limiter, which is shared with the traffic to other machines.
     pub bandwidth: BandwidthLimiter,
+    pub links: Arc<FriendLinks>,
     /// Lists this machine's folders that have changes not yet saved in a version, each with the time of its oldest such
     /// change in Unix seconds.
     pub unsaved: Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
@@ -43,6 +45,11 @@ impl BackupDeps {
         self.data_dir.join("backups")
     }
 
+    /// Returns the directory that contains one subdirectory per friend whose backup this machine keeps.
+    pub(crate) fn friends_directory(&self) -> PathBuf {
+        self.data_dir.join("friends")
+    }
+
     /// Returns the hash that tags this network's snapshots without revealing the network id.
     pub(crate) fn network(&self) -> String {
         short_hash(&self.network_id)
@@ -52,12 +59,12 @@ impl BackupDeps {
     pub(crate) fn connect(
         &self,
         target: &BackupTarget,
-        certificates: Option<&str>,
+        access: TargetAccess,
         name: &str,
         bridge: RuntimeBridge,
     ) -> Result<TargetConnection> {
         let writer = short_hash(&format!("{}/{name}", self.fs.local()));
-        let storage = storage::connect(target, certificates, &writer, &bridge, &self.bandwidth)?;
+        let storage = storage::connect(target, access, &writer, &bridge, &self.bandwidth, self.links.clone())?;
         Ok(TargetConnection { target: target.clone(), storage, bridge, writer, faults: FileFaults::default() })
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     bridge::RuntimeBridge,
     error::{BackupError, Result},
     repository::{connection::TargetConnection, faults::FileFaults, session::RepositorySession},
+    storage::TargetAccess,
 };
 
 /// A backup of this machine, as all its jobs share it.
@@ -65,8 +66,10 @@ impl BackupJob {
 
     pub(crate) fn connect(&self) -> Result<TargetConnection> {
         self.deps.check_place(&self.settings.target)?;
-        let BackupSettings { target, certificates, .. } = &*self.settings;
-        let connection = self.deps.connect(target, certificates.as_deref(), &self.name, self.bridge.clone())?;
+        let BackupSettings { target, certificates, keeper, .. } = &*self.settings;
+        let cache = Some(self.path(CACHE_DIRECTORY));
+        let access = TargetAccess { certificates: certificates.clone(), keeper: keeper.clone(), cache };
+        let connection = self.deps.connect(target, access, &self.name, self.bridge.clone())?;
         Ok(TargetConnection { faults: self.faults.clone(), ..connection })
     }
 

@@ -1,7 +1,7 @@
 //! Defines the files that each backup has in `backups/NAME` of the data directory.
 //!
 //! Only the daemon's user can read `settings.json`, which has the credentials. Beside it are `state.json`, a `cache` of
-//! a remote repository's encrypted index and trees, and the [`spares`](super::spares).
+//! a remote repository's encrypted index and trees, the [`spares`](super::spares), and a friend's `contact.json`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 };
 
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
-use p2p_node_util::io_reason::reason;
+use p2p_node_util::{io_reason::reason, plain_text::composed};
 use p2p_protocol::site::Site;
 use rustic_core::{Id, TreeId, repofile::MasterKey};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,8 @@ use super::deps::BackupDeps;
 use crate::{
     error::{BackupError, Result},
     storage::{
-        files::{RepositoryFile, RepositoryPart},
+        files::{RepositoryFile, RepositoryPart, TargetQuota},
+        friend::SavedKeeper,
         target::BackupTarget,
     },
 };
@@ -45,6 +46,7 @@ pub(crate) const ALL_BACKUPS: RecordPurpose = RecordPurpose {
 };
 pub(crate) const FORMATS: StoredFormats = &[&SETTINGS_FILE, &STATE_FILE];
 pub(crate) const CACHE_DIRECTORY: &str = "cache";
+const MAX_NAME_BYTES: usize = 64;
 
 /// The user's settings for a backup, including all secrets. Times are in Unix seconds, and durations in seconds.
 #[derive(Clone, Serialize, Deserialize)]
@@ -68,6 +70,20 @@ pub(crate) struct BackupSettings {
     /// Where the target is, if not at this machine's site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<Site>,
+    /// How the friend is reached, if the target is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keeper: Option<SavedKeeper>,
+    /// Set if `password` was derived from a recovery code. The code itself is not stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovery: Option<RecoverySalt>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RecoverySalt {
+    /// The hash of the id of the code's network.
+    pub(crate) network: String,
+    /// The salt of the key file.
+    pub(crate) salt: Vec<u8>,
 }
 
 /// The persistent state of a backup, as recorded by its jobs. If it is lost, all snapshots count as new, and the next
@@ -92,6 +108,15 @@ pub(crate) struct BackupLedger {
     pub(crate) lacking: BTreeMap<String, u64>,
     /// Whether the last run found the repository on the file system of the data directory.
     pub(crate) shares_disk: bool,
+    /// Whether the last run found the target on the local network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_nearby: bool,
+    /// The target's quota after the last run or prune.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) quota: Option<TargetQuota>,
+    /// The names that the last run omitted because they are the backups of other networks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) other_backups: Vec<String>,
     pub(crate) damage: Option<BackupDamage>,
     /// The fingerprint of the index and the packs, as the last run left them.
     pub(crate) index: Option<Id>,
@@ -113,6 +138,9 @@ pub(crate) struct BackupLedger {
     /// The names that the folders selected by `--only` had at the last run.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) chosen_names: BTreeSet<String>,
+    /// What has been done for each erasure, by its id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) erasures: BTreeMap<String, super::erase::ErasureInBackup>,
     /// Whether the target lacks snapshots that this machine has not removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_snapshots: bool,
@@ -173,6 +201,16 @@ pub(crate) struct BackupDamage {
     pub(crate) is_repair_due: bool,
 }
 
+/// Normalises and validates the name of a backup or a friend, which is also used as a directory name.
+pub(crate) fn valid_name(typed: &str) -> Result<String> {
+    let name = composed(typed.trim());
+    let is_valid = name.starts_with(char::is_alphanumeric)
+        && !name.ends_with('.')
+        && name.len() <= MAX_NAME_BYTES
+        && name.chars().all(|it| it.is_alphanumeric() || " ._-".contains(it));
+    if is_valid { Ok(name.into_owned()) } else { Err(BackupError::BadName(typed.chars().take(80).collect())) }
+}
+
 pub(crate) fn record_error(path: &Path, why: &io::Error) -> BackupError {
     BackupError::Record { path: path.display().to_string(), why: reason(why) }
 }
@@ -195,5 +233,18 @@ impl BackupDeps {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_is_composed_and_can_be_that_of_a_directory() {
+        assert_eq!(valid_name(" Bu\u{308}ro 2 ").ok().as_deref(), Some("Büro 2"));
+        for name in ["", ".", "..", "a/b", "a\\b", "-a", "a.", "a\nb", &"a".repeat(65)] {
+            assert!(valid_name(name).is_err(), "{name}");
+        }
     }
 }

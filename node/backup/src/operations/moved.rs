@@ -55,7 +55,7 @@ fn stamps_in(job: &BackupJob, versions: Vec<Publication>) -> Result<HashSet<Time
     Ok(job.bridge.run(async move {
         let stamps = Mutex::new(HashSet::new());
         let note = |_: &[String], entry: &FsEntry| {
-            lock(&stamps).insert(content_stamp(&entry.content.cid, 0));
+            lock(&stamps).insert(content_stamp(&entry.content.cid));
             false
         };
         for version in versions {

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Resolves the symlinks in the longest existing prefix of `path`.
-fn resolved(path: &Path) -> PathBuf {
+pub(crate) fn resolved(path: &Path) -> PathBuf {
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
@@ -28,8 +28,13 @@ impl BackupDeps {
         if target.lacks_remote() {
             return Err(BackupError::NoRemote(target.to_string()));
         }
-        let Some(path) = target.local_path().map(resolved) else { return Ok(()) };
-        let inside = |place: String| Err(BackupError::TargetInside { target: target.to_string(), place });
+        target.local_path().map_or(Ok(()), |path| self.check_directory(path))
+    }
+
+    /// Fails if `directory` is inside one that p2p-node manages. Blocks.
+    pub(crate) fn check_directory(&self, directory: &Path) -> Result<()> {
+        let path = resolved(directory);
+        let inside = |place: String| Err(BackupError::TargetInside { target: directory.display().to_string(), place });
         if path.starts_with(resolved(&self.data_dir)) {
             return inside("the data directory".to_owned());
         }
@@ -45,7 +50,7 @@ impl BackupDeps {
     /// Fails if the target server is a machine of this network. The address does not reveal that, so the repository's
     /// `config` is compared with those of the restic repositories stored in the network.
     pub(crate) fn check_server(&self, connection: &TargetConnection) -> Result<()> {
-        if connection.target.is_disk() {
+        if connection.target.is_disk() || connection.target.is_friend() {
             return Ok(());
         }
         let configs = connection.bridge.run(repository_configs(self.fs.clone()))?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use p2p_protocol::PeerId;
 use rustic_core::{
-    Id, LimitOption, PruneOptions, PrunePlan, TreeId,
+    FileType, Id, LimitOption, PruneOptions, PrunePlan, TreeId,
     repofile::{BlobType, IndexFile, IndexPack},
 };
 
@@ -12,6 +12,7 @@ use super::{
     check::check_listings,
     job::BackupJob,
     moved::{may_have_moved_files, moved_folders},
+    quota::{PruneAllowance, note_quota},
     repair::drop_unmendable,
     retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
     spares::SpareFiles,
@@ -49,6 +50,8 @@ pub struct PruneOutcome {
     pub lost: Vec<String>,
     /// The approximate number of bytes freed.
     pub freed_bytes: u64,
+    /// Whether the target holds deleted files for 30 days before it frees them.
+    pub is_delayed: bool,
 }
 
 /// Whether a prune changes anything.
@@ -89,7 +92,13 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
         probed => probed?,
     }
     let lock = session.lock(LockMode::Pruning)?;
-    let plan = plan(session, &expired, Repacking::Some)?;
+    let allowance = match session.storage().quota()? {
+        Some(quota) => Some(PruneAllowance::automatic(&quota, metadata_bytes(session, &expired)?)),
+        None => None,
+    };
+    let plan = plan_within(session, &expired, allowance)?;
+    // Waiting helps, because the target frees earlier deletions as time passes.
+    let must_wait = allowance.is_some_and(|allowance| !allowance.allows(&plan));
     let mut freed = ledger.freed;
     freed.retain(|(at, _)| now.saturating_sub(*at) < BUDGET_SECONDS);
     let earlier: u64 = freed.iter().map(|(_, bytes)| bytes).sum();
@@ -98,7 +107,8 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
     // Unused data in partly used packs counts against the budget too, because it is unreachable once its snapshots are
     // removed.
     let is_within_budget = !has_vanished && earlier + sizes.unused <= (earlier + sizes.total()) / BUDGET_DIVISOR;
-    if is_within_budget {
+    let prunes = is_within_budget && !must_wait;
+    if prunes {
         freed.push((now, sizes.remove + sizes.repackrm));
     }
     job.note(|ledger| {
@@ -106,7 +116,15 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
         ledger.freed = freed;
         ledger.waiting_bytes = if is_within_budget { 0 } else { sizes.unused };
     });
-    if is_within_budget { remove(job, session, &lock, &expired, plan) } else { Ok(()) }
+    if prunes { remove(job, session, &lock, &expired, plan) } else { Ok(()) }
+}
+
+/// Returns the size of the index and of these `snapshots`.
+fn metadata_bytes(session: &RepositorySession, snapshots: &BTreeSet<Id>) -> Result<u64> {
+    let mut files = session.list(FileType::Snapshot)?;
+    files.retain(|id, _| snapshots.contains(id));
+    files.extend(session.list(FileType::Index)?);
+    Ok(files.into_values().map(u64::from).sum())
 }
 
 /// Removes expired snapshots, the snapshots of removed folders, and the entries that a repair has reported as lost.
@@ -205,7 +223,8 @@ fn prune_in(
         PruneMode::Remove => Some(session.lock(LockMode::Exclusive)?),
     };
     let (doomed, outcome) = doomed(job, &check_listings(job, session)?, moved)?;
-    let plan = plan(session, &doomed, Repacking::Some)?;
+    let allowance = session.storage().quota()?.as_ref().map(PruneAllowance::manual);
+    let plan = plan_within(session, &doomed, allowance)?;
     let sizes = plan.stats.size_sum();
     let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;
     if mode == PruneMode::Remove
@@ -218,8 +237,12 @@ fn prune_in(
             ledger.waiting_bytes = 0;
             ledger.stale_lock = None;
         });
+        // A new connection, because the first one keeps returning the failure of a repack.
+        if allowance.is_some() {
+            note_quota(job, &job.connect()?)?;
+        }
     }
-    Ok(PruneOutcome { freed_bytes, ..outcome })
+    Ok(PruneOutcome { freed_bytes, is_delayed: allowance.is_some(), ..outcome })
 }
 
 /// Records and returns when each of this network's snapshots was first seen. Snapshots of an earlier network never
@@ -259,14 +282,42 @@ enum Repacking {
     None,
     /// Repacks until at most 5 % of the data is unused, as restic does.
     Some,
+    /// Like `Some`, but writes at most this many per cent of the repository, and does not merge small packs.
+    UpTo(u64),
+    /// Repacks every pack that has an unused blob.
+    All,
 }
 
 /// Builds the prune options. Under an exclusive lock no writer can need an unused pack, so packs are deleted at once
 /// instead of after `rustic_core`'s one-day delay.
 fn options(without: &BTreeSet<Id>, repacking: Repacking) -> PruneOptions {
-    let limit = if repacking == Repacking::Some { LimitOption::Unlimited } else { LimitOption::Percentage(0) };
+    let limit = match repacking {
+        Repacking::None => LimitOption::Percentage(0),
+        Repacking::Some | Repacking::All => LimitOption::Unlimited,
+        Repacking::UpTo(share) => LimitOption::Percentage(share),
+    };
     let without = Vec::from_iter(without.iter().map(|id| (*id).into()));
-    PruneOptions::default().instant_delete(true).fast_repack(true).max_repack(limit).ignore_snaps(without)
+    let mut options = PruneOptions::default().instant_delete(true).fast_repack(true);
+    if repacking == Repacking::All {
+        options.max_unused = LimitOption::Percentage(0);
+    }
+    options.max_repack(limit).no_resize(matches!(repacking, Repacking::UpTo(_) | Repacking::All)).ignore_snaps(without)
+}
+
+/// Returns the plan that repacks the most within the `allowance`. If none fits, returns one that repacks nothing.
+fn plan_within(
+    session: &RepositorySession,
+    without: &BTreeSet<Id>,
+    allowance: Option<PruneAllowance>,
+) -> Result<PrunePlan> {
+    let Some(allowance) = allowance else { return plan(session, without, Repacking::Some) };
+    for share in allowance.repack_shares() {
+        let plan = plan(session, without, Repacking::UpTo(share))?;
+        if allowance.allows(&plan) {
+            return Ok(plan);
+        }
+    }
+    plan(session, without, Repacking::None)
 }
 
 fn plan(session: &RepositorySession, without: &BTreeSet<Id>, repacking: Repacking) -> Result<PrunePlan> {
@@ -276,6 +327,18 @@ fn plan(session: &RepositorySession, without: &BTreeSet<Id>, repacking: Repackin
         check_trees(session, &session.indexed()?, SnapshotList::read(session)?.trees())?;
     }
     planned
+}
+
+/// Removes `snapshots`, and every blob that no other snapshot needs. Fails unless all those blobs are gone.
+pub(crate) fn remove_without_trace(job: &BackupJob, lock: &HeldRepositoryLock, snapshots: &BTreeSet<Id>) -> Result<()> {
+    let session = &job.open()?;
+    // A snapshot's copy must be whole before the snapshot is removed.
+    check_trees(session, &session.indexed()?, SnapshotList::read(session)?.trees())?;
+    remove(job, session, lock, snapshots, plan(session, snapshots, Repacking::All)?)?;
+    // On a full target, that has repacked less. Otherwise this finds nothing to do.
+    let session = &job.open()?;
+    let staying = Vec::from_iter(SnapshotList::read(session)?.trees());
+    free(session, lock, &staying, plan(session, &BTreeSet::new(), Repacking::All)?)
 }
 
 fn remove(
@@ -297,13 +360,15 @@ fn remove(
     let free_anew = |repacking| {
         match repacking {
             Repacking::None => storage.release_reserve()?,
-            Repacking::Some => storage.keep_reserve()?,
+            Repacking::Some | Repacking::UpTo(_) | Repacking::All => storage.keep_reserve()?,
         }
         // Open a new session, because the first one keeps returning its recorded failure.
         let session = job.open()?;
         free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)
     };
     match storage.keep_reserve().and_then(|()| free(session, lock, &staying, planned)) {
+        // A friend frees nothing yet, so a second attempt at repacking would only use up more of the quota.
+        Err(BackupError::Full { .. }) if job.settings.target.is_friend() => free_anew(Repacking::None)?,
         Err(BackupError::Full { .. }) => {
             free_anew(Repacking::None)?;
             let repacked = free_anew(Repacking::Some);

@@ -87,7 +87,7 @@ fn salvage(session: &RepositorySession, pack: RepositoryFile, blobs: &[PackedBlo
             salvaged.add(blob, &sealed);
         }
     }
-    salvaged.write(session)
+    salvaged.write(session).map(drop)
 }
 
 /// Deletes the set-aside files of the given `parts`. If the target refuses deletions, the files remain set aside.

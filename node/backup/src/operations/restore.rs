@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 
 use p2p_node_util::{plain_text::composed, progress::JobProgress};
 use p2p_protocol::catalogue::Publication;
+use rustic_core::repofile::MasterKey;
 use tokio::sync::watch::Sender;
 
 use self::{
@@ -32,18 +33,21 @@ use crate::{
         blobs::BlobReader,
         snapshot::{MAX_LISTED, SnapshotList, shown},
     },
-    storage::files::RepositoryPart,
+    storage::{TargetAccess, files::RepositoryPart, friend::SavedKeeper},
 };
 
+/// Returns what was restored, and the repository's key.
 pub(crate) fn restore(
     deps: &BackupDeps,
     bridge: &RuntimeBridge,
     options: &BackupRestoreOptions,
+    keeper: Option<SavedKeeper>,
     progress: &Sender<JobProgress>,
-) -> Result<Vec<RestoredName>> {
+) -> Result<(Vec<RestoredName>, MasterKey)> {
+    let access = TargetAccess { certificates: options.certificates.clone(), keeper, cache: None };
     // Use the empty name, which no backup can have, so that the restore's lock is not mistaken for a backup's.
-    let connection = deps.connect(&options.target, options.certificates.as_deref(), "", bridge.clone())?;
-    let (key, _) = connection.unlock_typed(&options.password)?;
+    let connection = deps.connect(&options.target, access, "", bridge.clone())?;
+    let key = connection.unlock_with_any(&options.secrets)?;
     let session = connection.open(&key, None)?;
     let _lock = session.lock_if_writable()?;
     let snapshots = SnapshotList::read(&session)?;
@@ -90,7 +94,7 @@ pub(crate) fn restore(
         };
         restored.push(RestoredName { name, time: chosen.snapshot.time, namesakes: chosen.namesakes, outcome });
     }
-    Ok(restored)
+    Ok((restored, key))
 }
 
 impl BackupRestore<'_> {

@@ -1,23 +1,22 @@
 //! Performs one backup run: writes a snapshot of each selected version, unless the newest snapshot already contains it.
 //!
-//! A *pass* is one call of `rustic_core` on one version. A pass that exceeds its *time slice* stops at a checkpoint,
-//! from which the next pass continues.
+//! A *pass* is one walk over one version. A pass that exceeds its *time slice* stops at a checkpoint, from which the
+//! next pass continues.
 //!
 //! ```text
 //! select ─▶ unchanged? ─▶ lock ─▶ pass ─▶ read the index again ─▶ walk the new trees ─▶ confirm the lock ─▶ snapshot
-//!                                  ▲  └─ time is up: checkpoint ─┐         │ something is missing: once more
-//!                                  └─────────────────────────────┴─────────┘
+//!                                  ▲  └─ time is up: checkpoint ─┐
+//!                                  └─────────────────────────────┘
 //! ```
 
 mod again;
+mod entries;
 mod pass;
-mod reader;
-mod source;
+mod reading;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     path::PathBuf,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -33,7 +32,7 @@ pub(crate) use self::again::store_again;
 use self::{
     again::BrokenSnapshot,
     pass::count_nodes,
-    source::{PassContent, PassFindings, PassPlan, VersionTops},
+    reading::{PassContent, PassFindings, PassPlan, VersionTops},
 };
 use super::{
     job::BackupJob,
@@ -88,14 +87,13 @@ pub struct RunOutcome {
 }
 
 /// An index, and how long reading it took.
-type TimedIndex = (Arc<IndexedRepository>, Duration);
+type TimedIndex = (IndexedRepository, Duration);
 
 /// A version that needs a snapshot.
 struct DueVersion {
     selected: SelectedVersion,
     /// The number of entries that earlier time slices of this run have processed.
     done: u64,
-    is_retry: bool,
     /// The version's existing snapshot, if it is damaged and this pass is meant to repair it.
     repairs: Option<BrokenSnapshot>,
 }
@@ -165,6 +163,8 @@ pub(crate) fn run(
         ledger.unsaved = unsaved.iter().map(|(name, _)| name.clone()).collect();
         ledger.lacking.clone_from(&outcome.lacking);
         ledger.shares_disk = shares_disk;
+        ledger.is_nearby = session.storage().is_nearby();
+        ledger.other_backups.clone_from(&selection.other_backups);
         ledger.unrestored.clone_from(&selection.unrestored);
         ledger.outdated.clone_from(&selection.outdated);
         ledger.told_forks = told_forks;
@@ -233,7 +233,7 @@ impl BackupRun<'_> {
                 self.whole_trees.insert(last.tree);
             }
             if !self.has(selected) {
-                due.push_back(DueVersion { selected: selected.clone(), done: 0, is_retry: false, repairs: None });
+                due.push_back(DueVersion { selected: selected.clone(), done: 0, repairs: None });
             }
         }
         Ok(due)
@@ -292,11 +292,11 @@ impl BackupRun<'_> {
 
     fn read_index(&self) -> Result<TimedIndex> {
         let began = Instant::now();
-        Ok((Arc::new(self.session.indexed()?), began.elapsed()))
+        Ok((self.session.indexed()?, began.elapsed()))
     }
 
     /// Archives a version for one time slice. Returns `None` if even the version's root cannot be read.
-    fn pass(&mut self, repository: &Arc<IndexedRepository>, due: DueVersion) -> Result<Option<FinishedPass>> {
+    fn pass(&mut self, repository: &IndexedRepository, due: DueVersion) -> Result<Option<FinishedPass>> {
         let Self { job, session, .. } = *self;
         let SelectedVersion { path, version, .. } = due.selected.clone();
         job.progress.send_modify(|progress| progress.current = Some(due.selected.shown().to_owned()));
@@ -321,7 +321,9 @@ impl BackupRun<'_> {
         };
         let earlier = self.snapshots.at_path(&path);
         let last_complete = earlier.iter().rfind(|snapshot| snapshot.tags.is_complete);
-        let mut parents = Vec::from_iter(job.ledger().checkpoints.get(&path).copied());
+        // The damaged snapshot comes first, so that entries without a time get the times that they have there.
+        let mut parents = Vec::from_iter(due.repairs.as_ref().map(|broken| broken.snapshot.tree));
+        parents.extend(job.ledger().checkpoints.get(&path));
         match &due.repairs {
             Some(broken) => parents.extend(&broken.parents),
             None => parents.extend(earlier.last().into_iter().chain(last_complete).map(|snapshot| snapshot.tree)),
@@ -329,9 +331,7 @@ impl BackupRun<'_> {
         parents.dedup();
         let slice = (Duration::from_secs(job.settings.every) / SLICES_PER_INTERVAL).clamp(MIN_SLICE, MAX_SLICE);
         let whole = self.whole_tops(repository, &due.selected)?;
-        let model = due.repairs.as_ref().map(|broken| broken.snapshot.tree);
-        let plan =
-            PassPlan { path, parents, whole, model, undated, salt: due.is_retry.into(), slice, done_before: due.done };
+        let plan = PassPlan { path, parents, whole, undated, slice, done_before: due.done };
         let bytes_before = job.progress.borrow().bytes;
         let (snapshot, mut findings) = pass::archive(job, session, repository, plan, content)?;
         if !findings.kept.is_empty() {
@@ -361,14 +361,8 @@ impl BackupRun<'_> {
             return Ok(Some(DueVersion { done, ..due }));
         }
         if count_nodes(self.session, repository, snapshot.tree, &findings.kept)? != Some(findings.nodes) {
-            if due.is_retry {
-                let shown = due.selected.shown();
-                return Err(BackupError::Damaged(format!("a new snapshot of {shown} could not be read back")));
-            }
-            // Retry with a salt that changes every tree. `rustic_core` drops a tree if a file has the same bytes, and
-            // does not store a tree that the parent snapshot already has.
-            self.job.note(|ledger| ledger.checkpoints.extend([(path, snapshot.tree)]));
-            return Ok(Some(DueVersion { is_retry: true, ..due }));
+            let shown = due.selected.shown();
+            return Err(BackupError::Damaged(format!("a new snapshot of {shown} could not be read back")));
         }
         self.whole_trees.insert(snapshot.tree);
         if let Some(broken) = &due.repairs {
@@ -383,7 +377,7 @@ impl BackupRun<'_> {
         if findings.lacks_state {
             traits.state = None;
         }
-        // Correct the total size, because `rustic_core` has not seen the files in unchanged directories.
+        // The pass has not seen the files in unchanged directories.
         if let Some(summary) = &mut snapshot.summary {
             summary.total_bytes_processed = due.selected.version.size;
         }

@@ -47,6 +47,8 @@ pub(crate) struct BackupSelection {
     pub(crate) outdated: Vec<String>,
     /// See [`RunOutcome::forked`](super::run::RunOutcome::forked).
     pub(crate) forked: Vec<(String, i64)>,
+    /// The names that are skipped because they are the backups of other networks.
+    pub(crate) other_backups: Vec<String>,
     /// The names that were asked for, and are not stored.
     pub(crate) unknown: Vec<String>,
 }
@@ -101,10 +103,16 @@ impl BackupJob {
         let network = self.deps.network();
         let newest = Vec::from_iter(snapshots.folders_of(network.clone()).filter_map(|all| all.last().cloned()));
         let fs = self.fs().clone();
-        let (stored, removed) = self.bridge.run(async move {
+        let (stored, removed, other_backups) = self.bridge.run(async move {
             let mut stored = stored_versions(&fs).await?;
             let removed = assign_folders(&fs, &mut stored, newest).await;
-            Ok::<_, FsError>((stored, removed))
+            let mut other_backups = BTreeSet::new();
+            for selected in &stored {
+                if fs.is_other_networks_backup(&selected.version).await {
+                    other_backups.insert(selected.path.clone());
+                }
+            }
+            Ok::<_, FsError>((stored, removed, other_backups))
         })??;
         let only = BTreeSet::from_iter(self.settings.only.iter().map(|name| composed(name).into_owned()));
         let mut unknown = only.clone();
@@ -127,6 +135,9 @@ impl BackupJob {
                 unknown.remove(&name);
                 chosen.insert(selected.folder.clone(), name);
             } else if !only.is_empty() {
+                continue;
+            } else if other_backups.contains(&selected.path) {
+                selection.other_backups.push(selected.path);
                 continue;
             }
             let hides =

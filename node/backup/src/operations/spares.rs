@@ -8,12 +8,15 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use bytes::Bytes;
 use p2p_node_platform::create_private_directory;
-use rustic_core::{Id, KeyOptions};
+use rustic_core::Id;
 
-use super::job::BackupJob;
+use super::{job::BackupJob, local_files::BackupSettings};
 use crate::{
     error::{BackupError, Result},
-    repository::{keys::substitute_config, session::RepositorySession},
+    repository::{
+        keys::{new_salt, substitute_config},
+        session::RepositorySession,
+    },
     storage::files::{RepositoryFile, RepositoryPart},
 };
 
@@ -148,8 +151,10 @@ impl SpareFiles<'_> {
         let has_none = listed.keys().all(|id| faulty.contains(&part.file(*id)));
         let ledger = self.job.ledger();
         if has_none && !ledger.needs_password && (listed.is_empty() || ledger.is_repair_due()) {
-            let added = self.session.repository.add_key(&self.job.settings.password, &KeyOptions::default());
-            self.keep(part.file(*self.session.backend.outcome(added)?))?;
+            let BackupSettings { key, password, recovery, .. } = &*self.job.settings;
+            // The recovery code yields this password only with the same salt.
+            let salt = recovery.as_ref().map_or_else(new_salt, |recovery| recovery.salt.clone());
+            self.keep(self.session.connection.add_key(key, password, salt)?)?;
         }
         Ok(())
     }

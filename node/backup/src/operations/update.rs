@@ -1,8 +1,10 @@
-//! Implements `backup run`: repairs known damage, writes new snapshots, and prunes expired ones, in that order.
+//! Implements `backup run`: repairs known damage, writes new snapshots, prunes expired ones, and erases paths.
 
 use super::{
+    erase::erase_due,
     job::BackupJob,
     prune::{forget_expired, note_ages},
+    quota::note_quota,
     repair,
     run::{self, RunOutcome},
     spares::SpareFiles,
@@ -78,7 +80,10 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
         repair::conclude(job, session)?;
     }
     match forget_expired(job, session, &snapshots) {
-        Ok(()) | Err(BackupError::Locked { .. } | BackupError::UnreadableLock(_)) => Ok(outcome),
+        Ok(()) | Err(BackupError::Locked { .. } | BackupError::UnreadableLock(_)) => {
+            erase_due(job)?;
+            note_quota(job, &session.connection).map(|()| outcome)
+        }
         Err(why) => Err(why),
     }
 }

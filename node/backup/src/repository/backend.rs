@@ -1,7 +1,7 @@
 //! A storage backend for `rustic_core` that prevents it from making irreversible changes to the repository.
 //!
-//! `rustic_core` continues after most errors, and then saves a snapshot as if it were complete. It is therefore only
-//! allowed to add packs and index files: its snapshots are discarded, and its deletions are recorded but not executed.
+//! `rustic_core` continues after most errors. It is therefore only allowed to add packs and index files: its other
+//! writes are discarded, and its deletions are recorded but not executed.
 //! The first storage failure is kept for the caller, since `rustic_core` may swallow it.
 
 use std::{
@@ -44,8 +44,6 @@ pub(crate) struct GuardedBackend {
     failing: Mutex<BTreeMap<RepositoryFile, u32>>,
     /// The files that `rustic_core` has asked to delete. They still exist, but are omitted from its listings.
     doomed: Mutex<BTreeSet<RepositoryFile>>,
-    /// In-memory files that `rustic_core` can read although they are not in the repository.
-    offered: Mutex<BTreeMap<RepositoryFile, Bytes>>,
     windows: Mutex<VecDeque<PackWindow>>,
 }
 
@@ -70,7 +68,6 @@ impl GuardedBackend {
             hidden: Mutex::default(),
             failing: Mutex::default(),
             doomed: Mutex::default(),
-            offered: Mutex::default(),
             windows: Mutex::default(),
         })
     }
@@ -98,14 +95,6 @@ impl GuardedBackend {
     /// Sets the files that `rustic_core` sees as deleted.
     pub(crate) fn set_doomed(&self, files: BTreeSet<RepositoryFile>) {
         *lock(&self.doomed) = files;
-    }
-
-    pub(crate) fn offer(&self, file: RepositoryFile, bytes: Bytes) {
-        lock(&self.offered).insert(file, bytes);
-    }
-
-    pub(crate) fn withdraw_offers(&self) {
-        lock(&self.offered).clear();
     }
 
     fn attempt<T>(&self, request: impl FnOnce(&dyn RepositoryStorage) -> Result<T>) -> RusticResult<T> {
@@ -199,9 +188,6 @@ impl ReadBackend for GuardedBackend {
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
         let file = RepositoryPart::from(kind).file(*id);
-        if let Some(bytes) = lock(&self.offered).get(&file) {
-            return Ok(bytes.clone());
-        }
         // `fetch_whole` verifies the file's hash. Otherwise `rustic_core` would cache damaged bytes.
         self.attempt(|_| self.connection.fetch_whole(file))?.ok_or_else(|| unreadable(file))
     }

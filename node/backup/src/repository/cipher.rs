@@ -3,7 +3,7 @@
 
 use aes256ctr_poly1305aes::{
     Aes256CtrPoly1305Aes, Key,
-    aead::{Aead as _, Nonce},
+    aead::{Aead as _, AeadInPlace as _, Nonce},
 };
 use bytes::Bytes;
 use rustic_core::repofile::MasterKey;
@@ -14,7 +14,7 @@ use crate::error::{BackupError, Result};
 
 const NONCE_BYTES: usize = 16;
 /// The first byte of a file whose JSON follows as a zstd frame.
-const COMPRESSED: u8 = 2;
+pub(super) const COMPRESSED: u8 = 2;
 /// Maximum decompressed size of a lock or configuration file. Both are normally about 200 bytes.
 const MAX_JSON_BYTES: usize = 64 << 10;
 
@@ -36,8 +36,13 @@ impl RepositoryCipher {
 
     pub(crate) fn seal(&self, plain: &[u8]) -> Result<Bytes> {
         let nonce: [u8; NONCE_BYTES] = rand::random();
-        let sealed = self.aead().encrypt(Nonce::<Aes256CtrPoly1305Aes>::from_slice(&nonce), plain);
-        Ok([&nonce[..], &sealed.map_err(|why| BackupError::Internal(why.to_string()))?].concat().into())
+        let mut sealed = Vec::with_capacity(plain.len() + 2 * NONCE_BYTES);
+        sealed.extend_from_slice(&nonce);
+        sealed.extend_from_slice(plain);
+        let nonce = Nonce::<Aes256CtrPoly1305Aes>::from_slice(&nonce);
+        let mac = self.aead().encrypt_in_place_detached(nonce, &[], &mut sealed[NONCE_BYTES..]);
+        sealed.extend_from_slice(&mac.map_err(|why| BackupError::Internal(why.to_string()))?);
+        Ok(sealed.into())
     }
 
     /// Decrypts `sealed`. Returns `None` if the bytes were modified, or were encrypted with another key.

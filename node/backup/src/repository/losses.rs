@@ -4,15 +4,13 @@
 
 use std::{collections::HashMap, rc::Rc};
 
-use rustic_core::{
-    Id, RepairIndexOptions, TreeId,
-    repofile::{BlobType, Node},
-};
-use serde_json::{Value, json};
+use rustic_core::{Id, RepairIndexOptions, TreeId, repofile::Node};
+use serde_json::json;
 
 use super::{
     node::name_of,
     packs::NewPack,
+    raw::NodeEdit,
     session::{IndexedRepository, RepositorySession},
     snapshot::MAX_LISTED,
 };
@@ -26,7 +24,6 @@ use crate::{
 pub(crate) struct TreeLosses {
     /// The lost paths, up to `MAX_LISTED`. The empty path means the tree itself.
     pub(crate) paths: Vec<String>,
-    pub(crate) has_lost_trees: bool,
 }
 
 pub(crate) struct LossFinder<'a> {
@@ -71,7 +68,7 @@ impl<'a> LossFinder<'a> {
             return Ok(known.clone());
         }
         let Some(tree) = self.session.tree(self.repository, id)? else {
-            return Ok(Some(Rc::new(TreeLosses { paths: vec![String::new()], has_lost_trees: true })));
+            return Ok(Some(Rc::new(TreeLosses { paths: vec![String::new()] })));
         };
         let mut losses = TreeLosses::default();
         for node in tree {
@@ -83,7 +80,6 @@ impl<'a> LossFinder<'a> {
             {
                 let full = |path: &String| if path.is_empty() { name() } else { format!("{}/{path}", name()) };
                 losses.paths.extend(below.paths.iter().map(full));
-                losses.has_lost_trees |= below.has_lost_trees;
             }
             losses.paths.truncate(MAX_LISTED);
         }
@@ -92,12 +88,10 @@ impl<'a> LossFinder<'a> {
         Ok(losses)
     }
 
-    /// Saves a copy of a snapshot without its lost entries, unless everything is lost. Trees and snapshots are edited
-    /// as raw JSON, because those written by other programs have fields that `rustic_core` would drop.
+    /// Saves a copy of a snapshot without its lost entries, unless everything is lost.
     pub(crate) fn save_remains(&mut self, snapshot: Id, tree: TreeId, losses: &TreeLosses) -> Result<()> {
         let session = self.session;
-        let file = session.repository.cat_file(rustic_core::FileType::Snapshot, snapshot.to_hex().as_str());
-        let mut file = parse(&session.backend.outcome(file)?)?;
+        let mut file = session.raw_snapshot(snapshot)?;
         let mut pack = NewPack::default();
         let Some(remains) = self.remains(tree, &mut pack)? else { return Ok(()) };
         file["tree"] = json!(remains);
@@ -130,24 +124,18 @@ impl<'a> LossFinder<'a> {
             Some(losses) if losses.paths == [""] => return Ok(None),
             Some(_) => {}
         }
-        let backend = &self.session.backend;
-        let mut tree = parse(&backend.outcome(self.repository.get_blob_cached(&(*id).into(), BlobType::Tree))?)?;
-        let mut kept = Vec::new();
-        for (at, node) in backend.outcome(self.repository.get_tree(&id))?.into_iter().enumerate() {
-            let mut entry = tree["nodes"][at].take();
-            if let Some(subtree) = node.subtree {
-                let Some(remains) = self.remains(subtree, pack)? else { continue };
-                entry["subtree"] = json!(remains);
-            }
-            if self.has_content(&node) {
-                kept.push(entry);
-            }
-        }
-        tree["nodes"] = kept.into();
-        Ok(Some(pack.add_tree(&self.session.cipher, format!("{tree}\n").as_bytes())?.into()))
+        let edited = self.session.edited_tree(self.repository, id, |node| {
+            Ok(match node.subtree {
+                None if self.has_content(&node) => NodeEdit::Keep,
+                None => NodeEdit::Remove,
+                Some(subtree) => match self.remains(subtree, pack)? {
+                    None => NodeEdit::Remove,
+                    Some(remains) if remains == subtree => NodeEdit::Keep,
+                    Some(remains) => NodeEdit::Shrink(remains),
+                },
+            })
+        })?;
+        let Some(tree) = edited else { return Ok(Some(id)) };
+        Ok(Some(pack.add_tree(&self.session.cipher, &tree)?.into()))
     }
-}
-
-fn parse(json: &[u8]) -> Result<Value> {
-    serde_json::from_slice(json).map_err(|why| BackupError::Internal(why.to_string()))
 }

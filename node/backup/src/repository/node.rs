@@ -29,9 +29,14 @@ const FIRST_STAMP_SECOND: i64 = 1_000_000_000;
 /// time outside this range.
 const VALID_SECONDS: std::ops::RangeInclusive<i64> = -62_135_510_400..=253_402_100_000;
 
-/// Returns the *content stamp*: a hash of the content id, encoded as a ctime. `rustic_core` detects changed files by
-/// their ctime, and restic does not restore it.
-pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
+/// Returns the *content stamp*: a hash of the content id, encoded as a ctime. A run detects changed files by their
+/// ctime, and restic does not restore it.
+pub(crate) fn content_stamp(content: &Cid) -> Timestamp {
+    salted_stamp(content, 0)
+}
+
+/// In the snapshots of release 0.5 and earlier, a directory may have the `salt` 1.
+fn salted_stamp(content: &Cid, salt: u8) -> Timestamp {
     let hash = blake3::Hasher::new().update(&content.hash.digest).update(&[salt]).finalize();
     let bits = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
     let seconds = FIRST_STAMP_SECOND + (bits >> 34) as i64;
@@ -40,7 +45,7 @@ pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
 
 /// Returns whether the ctime of `node` is the content stamp of `content`.
 pub(crate) fn has_stamp(node: &Node, content: &Cid) -> bool {
-    (0..=u8::from(node.is_dir())).any(|salt| node.meta.ctime == Some(content_stamp(content, salt)))
+    (0..=u8::from(node.is_dir())).any(|salt| node.meta.ctime == Some(salted_stamp(content, salt)))
 }
 
 /// Escapes a file name as far as Go needs to unquote it. `rustic_core` does not escape names on Windows.

@@ -1,5 +1,7 @@
 //! Reads and writes individual pack files, for which `rustic_core` has no API (restic's references, "Pack Format").
 
+use rustic_core::jiff::Timestamp;
+use serde::{Serialize, Serializer};
 use std::num::NonZeroU32;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -9,23 +11,38 @@ use rustic_core::{
 };
 
 use super::{cipher::RepositoryCipher, faults::FileFault, session::RepositorySession};
-use crate::{error::Result, storage::files::RepositoryPart};
+use crate::{
+    error::Result,
+    storage::files::{RepositoryPart, id_bytes},
+};
 
 /// Flags in the first byte of each entry in a pack's header.
 const TREE_BIT: u8 = 1;
 const COMPRESSED_BIT: u8 = 2;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// A blob's place in a pack. It is serialised as in an index file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub(crate) struct PackedBlob {
     pub(crate) id: Id,
+    #[serde(rename = "type", serialize_with = "serialize_kind")]
     pub(crate) is_tree: bool,
     offset: u32,
     length: u32,
     /// The uncompressed length, if the blob is compressed.
+    #[serde(rename = "uncompressed_length", skip_serializing_if = "Option::is_none")]
     plain_length: Option<NonZeroU32>,
 }
 
+fn serialize_kind<S: Serializer>(is_tree: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    if *is_tree { BlobType::Tree } else { BlobType::Data }.serialize(serializer)
+}
+
 impl PackedBlob {
+    /// Describes a blob that is not in a pack yet.
+    pub(crate) fn new(id: Id, is_tree: bool, plain_length: Option<NonZeroU32>) -> Self {
+        Self { id, is_tree, offset: 0, length: 0, plain_length }
+    }
+
     pub(crate) fn all_in(pack: &IndexPack) -> impl Iterator<Item = Self> {
         pack.blobs.iter().map(|blob| Self {
             id: *blob.id,
@@ -137,35 +154,56 @@ fn decode_header(mut header: &[u8]) -> Option<Vec<PackedBlob>> {
 #[derive(Default)]
 pub(crate) struct NewPack {
     content: Vec<u8>,
-    header: Vec<u8>,
+    blobs: Vec<PackedBlob>,
+}
+
+/// The entry of a pack in an index file.
+#[derive(Serialize)]
+pub(crate) struct WrittenPack {
+    id: Id,
+    pub(crate) blobs: Vec<PackedBlob>,
+    time: Timestamp,
 }
 
 impl NewPack {
+    pub(crate) fn len(&self) -> usize {
+        self.content.len()
+    }
+
+    pub(crate) fn blob_count(&self) -> usize {
+        self.blobs.len()
+    }
+
     pub(crate) fn add(&mut self, blob: &PackedBlob, sealed: &[u8]) {
-        let kind = if blob.is_tree { TREE_BIT } else { 0 };
-        self.header.put_u8(kind | blob.plain_length.map_or(0, |_| COMPRESSED_BIT));
-        self.header.put_u32_le(sealed.len() as u32);
-        self.header.extend(blob.plain_length.iter().flat_map(|length| length.get().to_le_bytes()));
-        // `rustic_core` does not expose the bytes of an id, so they are decoded from its hex form.
-        let hex = blob.id.to_hex();
-        self.header.extend((0..32).filter_map(|at| u8::from_str_radix(&hex.as_str()[2 * at..][..2], 16).ok()));
+        self.blobs.push(PackedBlob { offset: self.content.len() as u32, length: sealed.len() as u32, ..*blob });
         self.content.put(sealed);
     }
 
     pub(crate) fn add_tree(&mut self, cipher: &RepositoryCipher, tree: &[u8]) -> Result<Id> {
         let id = RepositoryPart::Data.file_for(tree).id;
-        self.add(&PackedBlob { id, is_tree: true, offset: 0, length: 0, plain_length: None }, &cipher.seal(tree)?);
+        self.add(&PackedBlob::new(id, true, None), &cipher.seal(tree)?);
         Ok(id)
     }
 
     /// Writes the pack unless it is empty. Does not add it to the index.
-    pub(crate) fn write(mut self, session: &RepositorySession) -> Result<()> {
-        if self.content.is_empty() {
-            return Ok(());
+    pub(crate) fn write(self, session: &RepositorySession) -> Result<Option<WrittenPack>> {
+        let Self { mut content, blobs } = self;
+        if blobs.is_empty() {
+            return Ok(None);
         }
-        let header = session.cipher.seal(&self.header)?;
-        self.content.put_slice(&header);
-        self.content.put_u32_le(header.len() as u32);
-        session.storage().write(RepositoryPart::Data.file_for(&self.content), vec![self.content.into()])
+        let mut header = Vec::new();
+        for blob in &blobs {
+            let kind = if blob.is_tree { TREE_BIT } else { 0 };
+            header.put_u8(kind | blob.plain_length.map_or(0, |_| COMPRESSED_BIT));
+            header.put_u32_le(blob.length);
+            header.extend(blob.plain_length.iter().flat_map(|length| length.get().to_le_bytes()));
+            header.extend(id_bytes(blob.id));
+        }
+        let header = session.cipher.seal(&header)?;
+        content.put_slice(&header);
+        content.put_u32_le(header.len() as u32);
+        let file = RepositoryPart::Data.file_for(&content);
+        session.storage().write(file, vec![content.into()])?;
+        Ok(Some(WrittenPack { id: file.id, blobs, time: Timestamp::now() }))
     }
 }

@@ -28,7 +28,7 @@ use crate::{
 
 /// The pack size, equal to restic's. It is fixed because `rustic_core` holds up to six packs in memory, and by default
 /// lets them grow with the repository.
-const PACK_BYTES: u32 = 16 << 20;
+pub(super) const PACK_BYTES: u32 = 16 << 20;
 
 pub(crate) type IndexedRepository = Repository<IndexedFullStatus>;
 
@@ -41,8 +41,8 @@ pub(crate) struct RepositorySession {
 }
 
 impl TargetConnection {
-    /// Creates a repository at a target that has none, and returns its master key.
-    pub(crate) fn create(&self, password: &str) -> Result<MasterKey> {
+    /// Creates a repository at a target that has none, with one key file.
+    pub(crate) fn create(&self, key: &MasterKey, password: &str, salt: Vec<u8>) -> Result<()> {
         self.storage.create()?;
         for folder in [RepositoryPart::Snapshots, RepositoryPart::Index, RepositoryPart::Data] {
             if !self.storage.list(folder)?.is_empty() {
@@ -56,12 +56,12 @@ impl TargetConnection {
         }
         let backend = GuardedBackend::new(self.clone());
         let library = library(&backend, None)?;
-        let made = library.init(&Credentials::password(password), &KeyOptions::default(), &ConfigOptions::default());
-        let repository = backend.outcome(made)?;
-        let key = repository.key();
-        let config = RepositoryCipher::new(&key)?.seal_json(repository.config())?;
-        self.storage.write(RepositoryFile::config(), vec![config])?;
-        Ok(key)
+        let credentials = Credentials::Masterkey(key.clone());
+        let repository =
+            backend.outcome(library.init(&credentials, &KeyOptions::default(), &ConfigOptions::default()))?;
+        self.add_key(key, password, salt)?;
+        let config = RepositoryCipher::new(key)?.seal_json(repository.config())?;
+        self.storage.write(RepositoryFile::config(), vec![config])
     }
 
     /// Opens the repository that belongs to `key`. The `cache` directory holds encrypted metadata, but no file content.
@@ -126,7 +126,12 @@ impl RepositorySession {
     /// must still be readable.
     pub(crate) fn lock_if_writable(&self) -> Result<Option<HeldRepositoryLock>> {
         match self.lock(LockMode::Shared) {
-            Err(BackupError::Full { .. } | BackupError::Refused { .. } | BackupError::Unreachable { .. }) => Ok(None),
+            Err(
+                BackupError::Full { .. }
+                | BackupError::Refused { .. }
+                | BackupError::CodeRefused { .. }
+                | BackupError::Unreachable { .. },
+            ) => Ok(None),
             taken => taken.map(Some),
         }
     }

@@ -169,6 +169,12 @@ pub(crate) fn with_tree(file: SnapshotFile, tree: TreeId) -> SnapshotFile {
     SnapshotFile { tree, tags, ..file }
 }
 
+/// Returns the `tags` of a snapshot whose root tree changes from `old` to `new`, which has no two-way state.
+pub(crate) fn tags_after_erasure(tags: Vec<String>, old: TreeId, new: TreeId) -> Vec<String> {
+    let kept = tags.into_iter().filter(|tag| !tag.starts_with("state="));
+    kept.map(|tag| if tag == tree_tag(old) { tree_tag(new) } else { tag }).collect()
+}
+
 /// Returns the id of the first folder that a network has had at `path`. Snapshots from release 0.3, which have no
 /// folder tag, belong to this folder.
 pub(crate) fn first_folder_at(network: &str, path: &str) -> String {

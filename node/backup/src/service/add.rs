@@ -3,30 +3,32 @@
 use std::{sync::Arc, time::Duration};
 
 use p2p_node_platform::create_private_directory;
-use p2p_node_util::{boxed, lock, plain_text::composed};
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::site::Site;
 use rustic_core::repofile::MasterKey;
 use zeroize::Zeroizing;
 
 use super::{
-    BackupService,
+    BackupService, FriendOptions,
     own_backup::{OwnBackup, now},
+    unlock::{RepositoryAccess, RepositoryOpener},
 };
 use crate::{
     bridge::{RuntimeBridge, run_job},
     error::{BackupError, Result},
     operations::{
         deps::BackupDeps,
-        local_files::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
+        local_files::{
+            BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error, valid_name,
+        },
         spares::SPARES_DIRECTORY,
     },
-    repository::keys::make_password,
-    storage::{files::RepositoryPart, target::BackupTarget},
+    repository::keys::RepositorySecrets,
+    storage::{TargetAccess, files::RepositoryPart, friend::SavedKeeper, target::BackupTarget},
 };
 
 /// Maximum number of backups per machine. It is bounded because the machine's status report lists all of them.
 const MAX_BACKUPS: usize = 16;
-const MAX_NAME_BYTES: usize = 64;
 const DEFAULT_EVERY: u64 = 3600;
 const DEFAULT_WARN_AFTER: u64 = 3 * 24 * 3600;
 
@@ -39,8 +41,10 @@ pub struct NewBackup {
     pub target: BackupTarget,
     /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     pub certificates: Option<String>,
-    /// The repository's password. If `None`, a new repository gets a random password.
-    pub password: Option<Zeroizing<String>>,
+    /// How to reach the target, if it is a friend.
+    pub friend: FriendOptions,
+    /// What opens the repository. If nothing is given, a new repository gets a random password.
+    pub secrets: RepositorySecrets,
     /// The time between two runs.
     pub every: Option<Duration>,
     /// The time without a complete run after which the backup counts as overdue.
@@ -58,6 +62,10 @@ pub struct AddedBackup {
     pub name: String,
     /// The repository's password, if p2p-node generated it.
     pub password: Option<Zeroizing<String>>,
+    /// Whether a recovery code yields that password.
+    pub has_recovery_code: bool,
+    /// Whether a friend keeps the repository.
+    pub is_at_friend: bool,
     /// Whether the repository is new.
     pub is_new: bool,
     /// Whether the repository is on the same disk as the data directory.
@@ -92,14 +100,23 @@ impl BackupService {
             None if others.len() >= MAX_BACKUPS => return Err(BackupError::TooMany(MAX_BACKUPS)),
             _ => {}
         }
+        // Disks may take turns at one path, but a friend keeps one repository.
+        if let Some(twin) = others.iter().find(|other| new.target.is_friend() && other.settings.target == new.target) {
+            return Err(twin.exists());
+        }
+        let (keeper, link) = self.reach_keeper(&new.target, &new.friend).await?.unzip();
         let directory = self.deps.directory().join(&name);
         create_private_directory(&directory).map_err(|why| record_error(&directory, &why))?;
         let deps = self.deps.clone();
         let before = earlier.as_ref().map(|earlier| earlier.settings.clone());
         let chooses_anew = !new.only.is_empty();
         let new = NewBackup { name: name.clone(), ..new };
-        let opened = run_job(&self.deps.tasks, move |bridge| open(&deps, bridge, new, before)).await;
+        let known = KnownAccess { before, keeper, restored: lock(&self.restored_key).clone() };
+        let opened = run_job(&self.deps.tasks, move |bridge| open(&deps, bridge, new, known)).await;
         let (settings, added) = opened.inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
+        // A friend's repository that was seeded from a disk has that disk's key, but is a separate copy.
+        let has_keeper = |settings: &BackupSettings| settings.keeper.is_some();
+        others.retain(|other| !has_keeper(&other.settings) && !has_keeper(&settings));
         if let Some(twin) = others.iter().find(|other| is_same(&other.settings.key, &settings.key)) {
             return Err(twin.exists());
         }
@@ -124,7 +141,7 @@ impl BackupService {
             ledger.chosen_names.clear();
         }
         let saved = self.deps.save(&name, &STATE_FILE, &ledger);
-        self.insert(name, settings, ledger);
+        self.insert(name, settings, ledger, link);
         saved.map(|()| added)
     }
 }
@@ -135,36 +152,47 @@ impl OwnBackup {
     }
 }
 
+/// What this machine knows of a repository besides the command's options.
+struct KnownAccess {
+    /// The settings of the backup, if it is being added again.
+    before: Option<Arc<BackupSettings>>,
+    keeper: Option<SavedKeeper>,
+    /// The key of the repository that was restored last, which may be another one.
+    restored: Option<MasterKey>,
+}
+
 /// Opens or creates the repository. If the backup existed `before`, a missing repository is not created again, because
 /// its disk may just be unplugged.
 fn open(
     deps: &BackupDeps,
     bridge: RuntimeBridge,
-    NewBackup { name, target, certificates, password, every, warn_after, only, site }: NewBackup,
-    before: Option<Arc<BackupSettings>>,
+    NewBackup { name, target, certificates, secrets, every, warn_after, only, site, .. }: NewBackup,
+    KnownAccess { before, keeper, restored }: KnownAccess,
 ) -> Result<(BackupSettings, AddedBackup)> {
     deps.check_place(&target)?;
     let certificates = certificates.or_else(|| before.as_ref()?.certificates.clone());
-    let connection = deps.connect(&target, certificates.as_deref(), &name, bridge)?;
+    let access = TargetAccess { certificates: certificates.clone(), keeper: keeper.clone(), cache: None };
+    let connection = deps.connect(&target, access, &name, bridge)?;
     let is_new = before.is_none()
         && match connection.config() {
             Err(BackupError::NotPluggedIn(_)) => true,
             Err(BackupError::BadFile { .. }) => false,
-            // Given the password, a repository that has snapshots but has lost its configuration can still be adopted.
+            // Given a secret, a repository that has snapshots but has lost its configuration can still be adopted.
             Ok(None) => {
-                password.is_none()
+                secrets.password.is_none() && secrets.codes.is_empty()
                     || !connection.storage.list(RepositoryPart::Snapshots).is_ok_and(|all| !all.is_empty())
             }
             config => config?.is_none(),
         };
-    let (password, is_password_made) = match (password, &before) {
-        (Some(password), _) => (password, false),
-        (None, Some(before)) => (before.password.clone(), before.is_password_made),
-        (None, None) if is_new => (make_password(), true),
-        (None, None) => return Err(BackupError::NeedsPassword(target.to_string())),
+    let opener = RepositoryOpener {
+        connection: &connection,
+        secrets,
+        network: deps.network(),
+        before: before.as_deref(),
+        restored,
     };
-    let (key, password) =
-        if is_new { (connection.create(&password)?, password) } else { connection.unlock_typed(&password)? };
+    let RepositoryAccess { key, password, is_password_made, recovery } =
+        if is_new { opener.create()? } else { opener.unlock()? };
     deps.check_server(&connection)?;
     let seconds = |time: Duration| time.as_secs().max(1);
     let every = every.map(seconds).or(before.as_ref().map(|before| before.every)).unwrap_or(DEFAULT_EVERY);
@@ -172,8 +200,10 @@ fn open(
     let only = if only.is_empty() { before.iter().flat_map(|before| before.only.clone()).collect() } else { only };
     let added = AddedBackup {
         only: only.clone(),
-        name,
+        name: name.clone(),
+        has_recovery_code: recovery.is_some(),
         password: is_password_made.then(|| password.clone()),
+        is_at_friend: target.is_friend(),
         is_new,
         shares_disk: deps.shares_disk(&target),
         every: Duration::from_secs(every),
@@ -182,6 +212,8 @@ fn open(
     let warn_after = warn_after.map_or(usual.max(every.saturating_mul(2)), seconds);
     // A label describes one target, so it does not follow the backup to another.
     let site = site.or_else(|| before.as_ref().filter(|before| before.target == target)?.site.clone());
+    // A friend is a site of its own.
+    let site = site.or_else(|| keeper.as_ref().and_then(|_| name.parse().ok()));
     let added_at = before.map_or_else(now, |before| before.added_at);
     Ok((
         BackupSettings {
@@ -196,6 +228,8 @@ fn open(
             certificates,
             is_warn_after_given,
             site,
+            keeper,
+            recovery,
         },
         added,
     ))
@@ -203,27 +237,4 @@ fn open(
 
 fn is_same(one: &MasterKey, other: &MasterKey) -> bool {
     one.encrypt == other.encrypt
-}
-
-/// Normalises and validates a backup's name, which is also used as a directory name.
-fn valid_name(typed: &str) -> Result<String> {
-    let name = composed(typed.trim());
-    let is_valid = name.starts_with(char::is_alphanumeric)
-        && !name.ends_with('.')
-        && name.len() <= MAX_NAME_BYTES
-        && name.chars().all(|it| it.is_alphanumeric() || " ._-".contains(it));
-    if is_valid { Ok(name.into_owned()) } else { Err(BackupError::BadName(typed.chars().take(80).collect())) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn name_is_composed_and_can_be_that_of_a_directory() {
-        assert_eq!(valid_name(" Bu\u{308}ro 2 ").ok().as_deref(), Some("Büro 2"));
-        for name in ["", ".", "..", "a/b", "a\\b", "-a", "a.", "a\nb", &"a".repeat(65)] {
-            assert!(valid_name(name).is_err(), "{name}");
-        }
-    }
 }

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     bridge::run_job,
     error::{BackupError, Result},
+    friendship::contact::FriendContact,
     operations::job::{BackupJob, ConfiguredBackup},
     repository::faults::FileFaults,
 };
@@ -23,12 +24,23 @@ pub(super) struct OwnBackup {
     pub(super) failure: Mutex<Option<BackupError>>,
     /// Cancelled when the backup is removed or reconfigured.
     pub(super) ended: CancellationToken,
+    /// The contact with the friend, if the target is one.
+    pub(super) contact: Option<FriendContact>,
 }
 
 impl OwnBackup {
     pub(super) fn new(configured: ConfiguredBackup) -> Arc<Self> {
-        let configured = Arc::new(configured);
-        Arc::new(Self { configured, turn: Arc::default(), failure: Mutex::default(), ended: CancellationToken::new() })
+        let ConfiguredBackup { deps, name, settings, .. } = &configured;
+        let contact = settings.keeper.as_ref().map(|keeper| {
+            FriendContact::load(deps.directory().join(name), Some(keeper.code.keeper), deps.store.unreadable())
+        });
+        Arc::new(Self {
+            configured: Arc::new(configured),
+            turn: Arc::default(),
+            failure: Mutex::default(),
+            ended: CancellationToken::new(),
+            contact,
+        })
     }
 
     /// Runs `work` as a job once all earlier jobs have ended. Dropping the future cancels the job.

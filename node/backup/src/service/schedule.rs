@@ -67,7 +67,7 @@ impl BackupSchedule {
         let backup = &self.backup;
         let ran_at = lock(&backup.ledger).ran_at;
         let is_due = ran_at.is_none_or(|at| now().abs_diff(at) >= backup.settings.every);
-        if std::mem::take(&mut self.has_appeared) || is_due || backup.has_failed() {
+        if std::mem::take(&mut self.has_appeared) || is_due || backup.has_failed() || backup.has_erasure_due() {
             backup.run().await?;
             // Skip the check after the first run, which has just read its snapshots back. The user may also be waiting
             // to unplug the disk.
@@ -106,8 +106,12 @@ impl OwnBackup {
         lock(&self.failure).is_some()
     }
 
-    /// Returns whether the target's disk is present. Always `true` for a target that is not a local directory.
+    /// Returns whether the target's disk is present. A friend counts as unplugged from a failed run until the next
+    /// connection, and a server never does.
     async fn is_plugged_in(&self) -> bool {
+        if let Some(contact) = &self.contact {
+            return contact.apart_since().is_none() || !self.has_failed();
+        }
         let Some(path) = self.settings.target.local_path() else { return true };
         let config = path.join(RepositoryPart::Config.name());
         let (sender, answer) = oneshot::channel();

@@ -11,7 +11,9 @@ use super::{
 };
 use crate::{
     error::{BackupError, Result},
+    friendship::contact::FriendContact,
     operations::retention::DAY_SECONDS,
+    storage::files::TargetQuota,
 };
 
 /// How long a disk in a rotation may stay unplugged while another one receives the backups.
@@ -60,6 +62,18 @@ pub struct BackupStanding {
     pub shares_disk: bool,
     /// Where the target is, if not at this machine's site.
     pub site: Option<Site>,
+    /// Whether the last run found the target on the local network.
+    pub is_nearby: bool,
+    /// The target's quota after the last run, if it has one.
+    pub quota: Option<TargetQuota>,
+    /// The port on which this machine listens for the friend who keeps the backup.
+    pub port: Option<u16>,
+    /// Since when that friend has not been connected.
+    pub apart_since: Option<u64>,
+    /// Whether the password was derived from the recovery code of another network.
+    pub has_old_code: bool,
+    /// The names that are omitted because they are the backups of other networks.
+    pub other_backups: Vec<String>,
     /// The empty names that are skipped because an earlier network's snapshots of them contain files.
     pub unrestored: Vec<String>,
     /// The names that are skipped because their snapshots are newer than their current versions.
@@ -138,6 +152,12 @@ impl OwnBackup {
             },
             shares_disk: ledger.shares_disk,
             site: self.settings.site.clone(),
+            is_nearby: ledger.is_nearby,
+            quota: ledger.quota,
+            port: self.settings.keeper.as_ref().map(|keeper| keeper.link.port),
+            apart_since: self.contact.as_ref().and_then(FriendContact::apart_since),
+            has_old_code: self.settings.recovery.as_ref().is_some_and(|it| it.network != self.deps.network()),
+            other_backups: ledger.other_backups.clone(),
             unrestored: ledger.unrestored.clone(),
             outdated: ledger.outdated.clone(),
         }

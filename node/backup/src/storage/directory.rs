@@ -11,6 +11,7 @@ use bytes::Bytes;
 use p2p_node_platform::{self as platform, sync_directory};
 use p2p_node_util::io_reason::reason;
 use rustic_core::Id;
+use tempfile::{Builder, NamedTempFile};
 
 use super::files::{RepositoryFile, RepositoryPart, RepositoryStorage, probe};
 use crate::error::{BackupError, Result};
@@ -23,18 +24,18 @@ const RESERVE_FILE: &str = ".p2p-node-reserve";
 /// Minimum reserved space: enough for a few small files on a disk with large clusters.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
-pub(super) struct DirectoryStorage {
+pub(crate) struct DirectoryStorage {
     top: PathBuf,
     /// The name prefix of temporary files. They are in the repository's top directory, which restic does not list.
     temporary: String,
 }
 
 impl DirectoryStorage {
-    pub(super) fn new(top: PathBuf, writer: &str) -> Self {
+    pub(crate) fn new(top: PathBuf, writer: &str) -> Self {
         Self { top, temporary: format!(".p2p-node-{writer}-") }
     }
 
-    fn path(&self, file: RepositoryFile) -> PathBuf {
+    pub(crate) fn path(&self, file: RepositoryFile) -> PathBuf {
         let id = file.id.to_hex();
         let folder = self.top.join(file.part.name());
         match file.part {
@@ -50,7 +51,7 @@ impl DirectoryStorage {
         self.top.join(RepositoryPart::Keys.name()).is_dir() || self.path(RepositoryFile::config()).is_file()
     }
 
-    fn error(&self, why: &io::Error) -> BackupError {
+    pub(crate) fn error(&self, why: &io::Error) -> BackupError {
         let target = self.top.display().to_string();
         match why.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => BackupError::Full { target, why: reason(why) },
@@ -63,7 +64,7 @@ impl DirectoryStorage {
     }
 
     /// Turns the absence of a file or folder into `None`, unless the whole disk is gone.
-    fn unless_absent<T>(&self, outcome: io::Result<T>) -> Result<Option<T>> {
+    pub(crate) fn unless_absent<T>(&self, outcome: io::Result<T>) -> Result<Option<T>> {
         match outcome {
             Err(why) if why.kind() == ErrorKind::NotFound && self.is_present() => Ok(None),
             outcome => outcome.map(Some).map_err(|why| self.error(&why)),
@@ -71,7 +72,7 @@ impl DirectoryStorage {
     }
 
     /// Creates a directory inside the repository. Fails if the repository itself is absent.
-    fn make_folder(&self, folder: &Path) -> io::Result<()> {
+    pub(crate) fn make_folder(&self, folder: &Path) -> io::Result<()> {
         if folder.is_dir() {
             return Ok(());
         }
@@ -83,15 +84,45 @@ impl DirectoryStorage {
         make_directory(folder)
     }
 
-    fn write_through(&self, temporary: &Path, path: &Path, pieces: &[Bytes]) -> io::Result<()> {
-        let folder = path.parent().ok_or(ErrorKind::NotFound)?;
-        self.make_folder(folder)?;
-        let mut output = io::BufWriter::with_capacity(256 << 10, File::create(temporary)?);
+    /// Creates the temporary file that is to become `file`. It is deleted when it is dropped.
+    pub(crate) fn begin(&self, file: RepositoryFile) -> Result<NamedTempFile> {
+        let create = || Builder::new().prefix(&self.temporary).make_in(&self.top, |path| File::create_new(path));
+        // The folder comes first, because that fails on an empty mount point.
+        self.make_folder_of(file).and_then(|()| create()).map_err(|why| self.error(&why))
+    }
+
+    /// Durably renames a file that is already synced to `file`.
+    pub(crate) fn move_in(&self, from: &Path, file: RepositoryFile) -> io::Result<()> {
+        self.make_folder_of(file)?;
+        move_file(from, &self.path(file))
+    }
+
+    fn make_folder_of(&self, file: RepositoryFile) -> io::Result<()> {
+        self.make_folder(self.path(file).parent().ok_or(ErrorKind::NotFound)?)
+    }
+
+    fn fill(&self, temporary: NamedTempFile, file: RepositoryFile, pieces: &[Bytes]) -> io::Result<()> {
+        let (output, path) = temporary.into_parts();
+        let mut output = io::BufWriter::with_capacity(256 << 10, output);
         pieces.iter().try_for_each(|piece| output.write_all(piece))?;
         platform::sync_file(&output.into_inner()?)?;
-        platform::retry_while_open(|| fs::rename(temporary, path))?;
-        sync_folder(folder)
+        self.move_in(&path, file)
     }
+
+    /// Removes the repository's folders, as far as they are empty.
+    pub(crate) fn remove_empty_folders(&self) {
+        let packs = fs::read_dir(self.top.join(RepositoryPart::Data.name())).into_iter().flatten().flatten();
+        let folders = RepositoryPart::FOLDERS.map(|folder| self.top.join(folder.name()));
+        for folder in packs.map(|entry| entry.path()).chain(folders) {
+            let _stays_unless_empty = fs::remove_dir(folder);
+        }
+    }
+}
+
+/// Renames a file, and syncs the directory that it is in afterwards.
+pub(crate) fn move_file(from: &Path, to: &Path) -> io::Result<()> {
+    platform::retry_while_open(|| fs::rename(from, to))?;
+    sync_folder(to.parent().unwrap_or(to))
 }
 
 fn make_directory(path: &Path) -> io::Result<()> {
@@ -192,11 +223,7 @@ impl RepositoryStorage for DirectoryStorage {
     }
 
     fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()> {
-        let temporary = self.top.join(format!("{}{:016x}", self.temporary, rand::random::<u64>()));
-        self.write_through(&temporary, &self.path(file), &pieces).map_err(|why| {
-            let _never_made = fs::remove_file(&temporary);
-            self.error(&why)
-        })
+        self.fill(self.begin(file)?, file, &pieces).map_err(|why| self.error(&why))
     }
 
     fn remove(&self, file: RepositoryFile) -> Result<()> {

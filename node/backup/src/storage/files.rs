@@ -77,16 +77,55 @@ impl fmt::Display for RepositoryFile {
     }
 }
 
+/// Returns the bytes of an id, which `rustic_core` exposes only in their hex form.
+pub(crate) fn id_bytes(id: Id) -> [u8; 32] {
+    let hex = id.to_hex();
+    std::array::from_fn(|at| u8::from_str_radix(&hex.as_str()[2 * at..][..2], 16).unwrap_or_default())
+}
+
+/// The space on a target that has a quota, and that holds deleted files for a while. Sizes are in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TargetQuota {
+    /// The quota.
+    pub size: u64,
+    /// How much of the quota is used: `stored_bytes`, and an overhead for each file.
+    pub used: u64,
+    pub(crate) stored_bytes: u64,
+    /// The part of `stored_bytes` that has been deleted.
+    pub(crate) held_bytes: u64,
+    /// How long ago the oldest of those files was deleted. Zero if there is none.
+    #[serde(default)]
+    pub(crate) held_seconds: u64,
+}
+
+impl TargetQuota {
+    /// Returns how much of a quota of `size` packs may use. The rest lets a prune write its lock and its index.
+    pub(crate) fn pack_limit(size: u64) -> u64 {
+        size - size / 50
+    }
+
+    /// Returns the use at which the owner is warned: 80 % of the quota.
+    pub fn warning_level(&self) -> u64 {
+        self.size / 5 * 4
+    }
+}
+
 /// A storage backend for a repository's files. Every method blocks.
 pub(crate) trait RepositoryStorage: Send + Sync {
     /// Creates the directories of a new repository. No other method creates the top-level directory.
     fn create(&self) -> Result<()>;
+    /// Makes this machine the writer, on a target that has only one.
+    fn claim(&self) -> Result<()> {
+        Ok(())
+    }
     /// Returns the files in `folder` with their sizes. A failure is never reported as an empty folder.
     fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>>;
     /// Reads a file, or the part of `range` that lies within it. Returns `None` if the file does not exist. A failed
     /// read is reported as [`BadFile`](crate::error::BackupError::BadFile) if the target passes a [`probe`] afterwards.
     fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>>;
     /// Writes a file atomically: it is complete and durable on return, and either absent or complete after a crash.
+    /// Only a pack may still be in transit. Later calls, except for locks and packs, then wait for it, and fail if it
+    /// has failed.
     fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()>;
     /// Removes a file. It is not an error if the file does not exist.
     fn remove(&self, file: RepositoryFile) -> Result<()>;
@@ -100,6 +139,14 @@ pub(crate) trait RepositoryStorage: Send + Sync {
     /// Frees the space that `keep_reserve` has reserved.
     fn release_reserve(&self) -> Result<()> {
         Ok(())
+    }
+    /// Returns the target's quota, if it states one.
+    fn quota(&self) -> Result<Option<TargetQuota>> {
+        Ok(None)
+    }
+    /// Returns whether the target is known to be in the same building: the connection is local and fast.
+    fn is_nearby(&self) -> bool {
+        false
     }
 }
 

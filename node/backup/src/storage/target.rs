@@ -1,10 +1,12 @@
-//! Parses and displays the location of a repository in restic's syntax: a directory, `rest:URL` or `rclone:REMOTE`.
+//! Parses and displays the location of a repository: a friend, or in restic's syntax a directory, `rest:URL` or
+//! `rclone:REMOTE`.
 
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
 
+use p2p_protocol::admission::{FriendCode, FriendshipSecret, JoinCode, RecoveryCode};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use url::Url;
@@ -16,6 +18,9 @@ const OTHER_SCHEMES: [&str; 6] = ["s3", "b2", "sftp", "azure", "gs", "swift"];
 /// Shorter user names and passwords are not redacted, because they would match inside ordinary words of a message.
 const MIN_SECRET_BYTES: usize = 4;
 
+/// A new relative directory with a word of this many letters and digits is taken for a damaged code.
+const MIN_CODE_CHARS: usize = 30;
+
 /// The location of a repository. It may contain credentials, which neither `Display` nor `Debug` shows.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -26,14 +31,34 @@ pub enum BackupTarget {
     Rest(String),
     /// An rclone remote with a path, in rclone's syntax.
     Rclone(String),
+    /// A friend's machine, by a short hash of its identity. The hash is the same in all of that friend's codes.
+    Friend(String),
 }
 
 impl BackupTarget {
-    /// Parses a target as the user typed it. A relative path is resolved against `directory`.
+    /// Parses a target as the user typed it, and also returns it as a friend's code if it is one. A relative path is
+    /// resolved against `directory`.
     ///
     /// # Errors
     /// Fails for an invalid URL, and for a location scheme that needs rclone. The error does not repeat the input.
-    pub fn parse(typed: &str, directory: &Path) -> Result<Self> {
+    pub fn parse(typed: &str, directory: &Path) -> Result<(Self, Option<FriendCode>)> {
+        let has_long_word = typed.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word.len() >= MIN_CODE_CHARS);
+        let may_be_code = has_long_word && !typed.contains(['/', '\\', ':']) && !directory.join(typed).exists();
+        let is_other_code = JoinCode::parse(typed).is_ok()
+            || FriendshipSecret::parse(typed).is_ok()
+            || RecoveryCode::parse(typed).is_ok();
+        match FriendCode::parse(typed) {
+            Ok(code) => {
+                let id = blake3::hash(&code.keeper.to_bytes()).to_hex()[..12].to_owned();
+                Ok((Self::Friend(id), Some(code)))
+            }
+            _ if is_other_code => Err(BackupError::BadCode("it is a join, recovery or relay code".to_owned())),
+            Err(why) if may_be_code => Err(BackupError::BadCode(why.to_string())),
+            Err(_) => Ok((Self::parse_location(typed, directory)?, None)),
+        }
+    }
+
+    fn parse_location(typed: &str, directory: &Path) -> Result<Self> {
         let invalid = |why: &str| Err(BackupError::BadTarget(why.to_owned()));
         let typed = typed.trim();
         let (scheme, rest) = typed.split_once(':').unwrap_or_default();
@@ -43,6 +68,7 @@ impl BackupTarget {
             "http" | "https" => parse_address(typed),
             "rclone" if rest.is_empty() => invalid("a remote must follow rclone:"),
             "rclone" => Ok(Self::Rclone(rest.to_owned())),
+            "friend" => Ok(Self::Friend(rest.to_owned())),
             "local" => Ok(Self::Directory(directory.join(rest).components().collect())),
             other if OTHER_SCHEMES.contains(&other) => invalid("use rclone:REMOTE:PATH for this kind of storage"),
             // A single letter before the colon is a Windows drive, not a scheme.
@@ -70,6 +96,10 @@ impl BackupTarget {
         matches!(self, Self::Directory(_))
     }
 
+    pub(crate) fn is_friend(&self) -> bool {
+        matches!(self, Self::Friend(_))
+    }
+
     pub(super) fn url(&self) -> Option<Url> {
         if let Self::Rest(address) = self { address.parse().ok() } else { None }
     }
@@ -79,7 +109,7 @@ impl BackupTarget {
         match self {
             Self::Directory(path) => Some(path),
             Self::Rclone(remote) => path_without_remote(remote).filter(|path| path.is_absolute()),
-            Self::Rest(_) => None,
+            Self::Rest(_) | Self::Friend(_) => None,
         }
     }
 
@@ -171,6 +201,7 @@ impl fmt::Display for BackupTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => path.display().fmt(f),
+            Self::Friend(id) => write!(f, "friend:{id}"),
             Self::Rest(_) => match self.url() {
                 Some(url) => write!(f, "rest:{}{}", url.origin().ascii_serialization(), url.path()),
                 None => f.write_str("rest:"),
@@ -196,7 +227,7 @@ mod tests {
     use super::*;
 
     fn parse(typed: &str) -> Result<BackupTarget> {
-        BackupTarget::parse(typed, Path::new("/home/me"))
+        BackupTarget::parse(typed, Path::new("/home/me")).map(|(target, _)| target)
     }
 
     #[test]
@@ -205,6 +236,8 @@ mod tests {
             (" usb/backup/ ", "/home/me/usb/backup"),
             ("local:/media/a:b", "/media/a:b"),
             ("./a:b", "/home/me/a:b"),
+            ("friendly", "/home/me/friendly"),
+            ("friend:0123", "friend:0123"),
             ("rest:https://ann:hunter2@example.org:8000/repo", "rest:https://example.org:8000/repo/"),
             ("http://ann:hun@ter2@[::1]:4280", "rest:http://[::1]:4280/"),
             ("rclone:b2:bucket/home", "rclone:b2:bucket/home"),
@@ -213,6 +246,10 @@ mod tests {
         ] {
             assert_eq!(format!("{:?}", parse(typed).expect(typed)), shown);
         }
+        for start in ["friend1", "freind1", "riend1", ""] {
+            assert!(parse(&format!("{start}{}", "q".repeat(120))).is_err(), "a damaged code is no directory");
+        }
+        assert!(parse("recover1 qyzs 2pg9 q5zs 2pg9 q5zs 2pg9 q5zs a3c920").is_err());
         for typed in ["", "s3:hunter2", "nas:backup", "rest:nas", "rest:http://ann:123/hunter2@nas/", "rclone:"] {
             assert!(!parse(typed).expect_err(typed).to_string().contains("hunter2"));
         }

@@ -275,6 +275,17 @@ impl ArchiveRecords {
         Ok(())
     }
 
+    /// Replaces a held version with its `revision`, for the rest of its retention time.
+    #[boxed]
+    pub async fn revise(&self, revision: Publication) -> Result<(), StoreError> {
+        let _changing = self.0.changing.lock().await;
+        let Some(old) = self.record_of(&revision)? else { return Ok(()) };
+        let record = ArchiveRecord { publication: revision, ..old };
+        self.0.store.put_record(record.key(), record.encode()).await?;
+        self.on_pruned(record.publication.key());
+        Ok(())
+    }
+
     /// Records that `version` has left the catalogue, and returns whether the archive retains it.
     pub(super) fn on_dropped(&self, version: &Publication) -> Result<bool, StoreError> {
         let Some(record) = self.record_of(version)? else { return Ok(false) };
@@ -308,9 +319,13 @@ impl ArchiveRecords {
         let mut sources = BTreeMap::new();
         // A later version replaces an earlier one with the same id.
         for (record, how) in self.held_in(entry)?.into_iter().rev() {
-            let Publication { listing, chunks, publisher, version, .. } = record.publication;
+            let Publication { listing, chunks, publisher, version, root, lineage, .. } = record.publication;
             let has_tree = listing.prefix_tree(chunks).is_some();
             let (role, entry_of_history) = match how {
+                // An inline listing is indexed only once for each id, and a revision has the number of its original.
+                _ if !has_tree && lineage.revision.is_some() => {
+                    ([&version.to_be_bytes()[..], &root.hash.digest].concat(), None)
+                }
                 _ if !has_tree => (version.to_be_bytes().to_vec(), None),
                 HeldAs::History => (b"history".to_vec(), Some(*entry)),
                 HeldAs::Latest => (b"latest".to_vec(), None),
@@ -380,7 +395,10 @@ impl ArchiveRecords {
 
     fn record_of(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
         let record = ARCHIVED.get_readable(&self.0.store, &record::key(version))?;
-        Ok(record.filter(|record| record.publication.root == version.root))
+        // A record keeps the original of a revised version until this machine has agreed to the erasure.
+        Ok(record.filter(|ArchiveRecord { publication, .. }| {
+            publication.root == version.root || publication.is_other_revision_of(version)
+        }))
     }
 
     /// Returns whether `version` is in the catalogue. An unreadable version counts as withdrawn, so the archive retains

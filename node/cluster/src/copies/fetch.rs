@@ -39,7 +39,7 @@ pub use self::prefetch::ManifestPrefetcher;
 use self::{
     absent::AbsentPeers,
     asked::AskedPeers,
-    driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
+    driver::{FetchPeers, FetchQueue, PeerFetchError, SuppliedChunks, driver},
     node_cache::NodeCache,
 };
 use super::{
@@ -209,7 +209,7 @@ pub struct FetchJob {
     /// The decryption key and the pool on which decryption runs.
     key: Option<(ContentKey, BlockingPool)>,
     urgency: FetchUrgency,
-    caches_leaves: bool,
+    fills_cache: bool,
 }
 
 /// Selects the timeout and priority of a reader's requests to peers.
@@ -302,7 +302,7 @@ impl FetchService {
             asked: AskedPeers::default(),
         };
         let inner = FetchJobInner { deps: Arc::new(deps), replicas, queue: OnceLock::new() };
-        FetchJob { inner: Arc::new(inner), key: None, urgency: FetchUrgency::Usual, caches_leaves: true }
+        FetchJob { inner: Arc::new(inner), key: None, urgency: FetchUrgency::Usual, fills_cache: true }
     }
 }
 
@@ -325,12 +325,12 @@ impl FetchJob {
         Self { urgency: FetchUrgency::Bulk, ..self }
     }
 
-    /// Declares that the job reads a file of `file_bytes` in one pass. If the file is large enough to flush the read
-    /// cache, its leaf chunks are not cached.
+    /// Declares that the job reads about `bytes` in one pass. If that is enough to flush the read cache, nothing that
+    /// it reads is cached.
     #[must_use]
-    pub fn streaming(self, file_bytes: u64) -> Self {
-        let floods = self.inner.deps.fetch.read_cache.as_ref().is_some_and(|cache| cache.is_flooded_by(file_bytes));
-        Self { caches_leaves: !floods, ..self }
+    pub fn streaming(self, bytes: u64) -> Self {
+        let floods = self.inner.deps.fetch.read_cache.as_ref().is_some_and(|cache| cache.is_flooded_by(bytes));
+        Self { fills_cache: self.fills_cache && !floods, ..self }
     }
 
     /// Requests a chunk from peers, and gives up when they stay silent. The future is boxed, so that the futures of
@@ -422,7 +422,7 @@ impl FetchJob {
             answer => answer?,
         };
         if let (Some(cache), FetchPurpose::Read) = (read_cache, purpose)
-            && (self.caches_leaves || cid.codec != p2p_protocol::Codec::Raw)
+            && self.fills_cache
         {
             cache.clone().insert(fetched.0.clone()).await;
         }
@@ -575,14 +575,23 @@ impl FetchPeers for FetchDeps {
         others
     }
 
-    async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
+    async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<SuppliedChunks, PeerFetchError> {
         // A peer that keeps failing is skipped only while it is disconnected. A connected peer is always asked, because
         // its negative answer counts towards declaring the chunk lost.
         if self.absent.contains(&peer) && !self.fetch.locate.connected().contains(&peer) {
-            return Ok(vec![None; cids.len()]);
+            return Ok(SuppliedChunks { chunks: vec![None; cids.len()], supplier: peer });
         }
         let _asking = self.asked.begin(peer);
-        match self.fetch.transfer.fetch_all(peer, cids).await {
+        let FetchService { transfer, purpose, .. } = &self.fetch;
+        // Repair and restore tests must learn what the peer itself can deliver.
+        let answer = match (&cids[..], purpose) {
+            ([cid], FetchPurpose::Read | FetchPurpose::Work) => transfer
+                .seek(peer, *cid)
+                .await
+                .map(|(chunk, supplier)| SuppliedChunks { chunks: vec![chunk], supplier }),
+            _ => transfer.fetch_all(peer, cids).await.map(|chunks| SuppliedChunks { chunks, supplier: peer }),
+        };
+        match answer {
             Ok(chunks) => {
                 self.absent.note_answer(&peer);
                 Ok(chunks)

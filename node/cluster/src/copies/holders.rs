@@ -1,6 +1,8 @@
 //! Finds the holders of chunks. Queries the nearest peers first, then all other peers for chunks that were not found.
 
+use p2p_node_util::lock;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use futures::future::join_all;
 use p2p_protocol::{Key, Multihash, PeerId};
@@ -12,24 +14,24 @@ use super::{locate::LocateService, transfer::TransferService};
 pub struct HolderFinder {
     transfer: TransferService,
     locate: LocateService,
-    unresponsive: BTreeSet<PeerId>,
+    unresponsive: Mutex<BTreeSet<PeerId>>,
 }
 
 impl HolderFinder {
     /// Creates a finder with no unresponsive peers.
     pub fn new(transfer: TransferService, locate: LocateService) -> Self {
-        Self { transfer, locate, unresponsive: BTreeSet::new() }
+        Self { transfer, locate, unresponsive: Mutex::default() }
     }
 
     /// Excludes `peers` from all queries by treating them as unresponsive.
     #[must_use]
     pub fn without(self, peers: BTreeSet<PeerId>) -> Self {
-        Self { unresponsive: peers, ..self }
+        Self { unresponsive: peers.into(), ..self }
     }
 
     /// Returns, for each hash, the peers that claim to hold it. `copies` is the wanted number of copies. A batch of
     /// 1024 costs each peer one or two requests. Cancel-safe.
-    pub async fn find(&mut self, hashes: &[Multihash], copies: u8) -> Vec<Vec<PeerId>> {
+    pub async fn find(&self, hashes: &[Multihash], copies: u8) -> Vec<Vec<PeerId>> {
         let mut found: Vec<BTreeSet<PeerId>> = vec![BTreeSet::new(); hashes.len()];
         if let Some(first) = hashes.first() {
             // In a large network this runs a DHT lookup around the first hash. The other hashes are ranked against the
@@ -54,18 +56,18 @@ impl HolderFinder {
     }
 
     /// Returns the peers that failed to answer.
-    pub fn unresponsive(&self) -> &BTreeSet<PeerId> {
-        &self.unresponsive
+    pub fn unresponsive(&self) -> BTreeSet<PeerId> {
+        lock(&self.unresponsive).clone()
     }
 
     async fn ask(
-        &mut self,
+        &self,
         mut queries: BTreeMap<PeerId, Vec<usize>>,
         hashes: &[Multihash],
         found: &mut [BTreeSet<PeerId>],
     ) {
         let local = self.locate.local();
-        queries.retain(|peer, _| *peer != local && !self.unresponsive.contains(peer));
+        queries.retain(|peer, _| *peer != local && !lock(&self.unresponsive).contains(peer));
         let mut requests = Vec::with_capacity(queries.len());
         for (peer, indices) in &queries {
             let asked = indices.iter().map(|at| hashes[*at]).collect();
@@ -82,7 +84,7 @@ impl HolderFinder {
                 }
                 Err(error) => {
                     tracing::debug!("skipping {peer}, whose holdings query failed: {error}");
-                    self.unresponsive.insert(*peer);
+                    lock(&self.unresponsive).insert(*peer);
                 }
             }
         }

@@ -32,10 +32,9 @@ const STREAMED_BYTES: usize = 512 << 10;
 /// Maximum number of background writes that may be pending (`MAX_WAITING`) and running on a thread (`MAX_WRITING`).
 const MAX_WAITING: u32 = 16;
 const MAX_WRITING: usize = 3;
-/// A file larger than both `FLOOD_BYTES` and `FLOOD_PERCENT` of the cache limit is not cached when it is streamed. Such
-/// files, typically videos, are seldom read twice and would evict the documents and directories needed offline.
+/// A read is not cached if it exceeds both `FLOOD_BYTES` and an eighth of the cache's limit, or half of the limit. Such
+/// reads, typically videos and whole folders, are seldom repeated and would evict the documents needed offline.
 const FLOOD_BYTES: u64 = 256 << 20;
-const FLOOD_PERCENT: u64 = 25;
 /// Disk block size, to which the size of each cached file is rounded up.
 const BLOCK_BYTES: u64 = 4096;
 /// Percentage of the store's free space that the cache may use. The rest is left for the pins and writes that arrive
@@ -113,8 +112,9 @@ impl ReadCache {
         *self.max_bytes.borrow() > 0
     }
 
-    pub(super) fn is_flooded_by(&self, file_bytes: u64) -> bool {
-        file_bytes > FLOOD_BYTES.max(*self.max_bytes.borrow() / 100 * FLOOD_PERCENT)
+    pub(super) fn is_flooded_by(&self, bytes: u64) -> bool {
+        let limit = self.limit();
+        bytes > FLOOD_BYTES.max(limit / 8).min(limit / 2)
     }
 
     pub(super) async fn resize(self: &Arc<Self>, max_bytes: Option<u64>) {

@@ -181,7 +181,7 @@ impl ScrubService {
         let mut remaining = RemainingDamage::default();
         let mut after = None;
         let RepairDeps { store, transfer, locate, blocking, .. } = self.repair.deps();
-        let mut holders = HolderFinder::new(transfer.clone(), locate.clone());
+        let holders = HolderFinder::new(transfer.clone(), locate.clone());
         loop {
             let reading = store.clone();
             let page = blocking.run(move || reading.damaged(after, DAMAGED_PAGE)).await.map_err(StoreError::from)??;

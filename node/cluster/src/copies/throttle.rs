@@ -61,7 +61,7 @@ impl BackgroundThrottle {
         let now = self.elapsed();
         let added = chunks as u64 * MILLISECONDS_PER_CHUNK;
         let extend = |end: u64| Some((end.max(now) + added).min(now + BURST_MILLISECONDS.end()));
-        let _always_extended = self.burst_end.fetch_update(Ordering::Relaxed, Ordering::Relaxed, extend);
+        let _always_extended = self.burst_end.try_update(Ordering::Relaxed, Ordering::Relaxed, extend);
     }
 
     /// Waits for the current burst of foreground chunks to end, for at most `MAX_BURST_PAUSE`. Meant for work that is

@@ -11,8 +11,10 @@
 //! in flight on the old connection is repeated on the new one.
 
 mod bulk;
+mod lending;
 mod pending;
 mod presence;
+mod redirects;
 mod reservations;
 mod serve;
 mod session;
@@ -56,7 +58,14 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::session::OfferReply;
 use self::{
-    bulk::BulkPace, presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic,
+    bulk::BulkPace,
+    lending::LentChunks,
+    presence::LocalPresence,
+    redirects::RecentReaders,
+    serve::TransferBudget,
+    session::TransferSession,
+    stream::TransferTraffic,
+    want_batch::{ChunkReply, WantKind},
 };
 use super::{read_cache::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
 
@@ -189,6 +198,8 @@ struct TransferInner {
     strangers_requests: Mutex<TokenBucket>,
     throttle: BackgroundThrottle,
     bulk: BulkPace,
+    redirects: RecentReaders,
+    lending: Arc<LentChunks>,
     workers: TaskGroup,
 }
 
@@ -426,6 +437,8 @@ impl TransferService {
             strangers_requests: Mutex::new(serve::request_limiter()),
             throttle: BackgroundThrottle::default(),
             bulk: BulkPace::default(),
+            redirects: RecentReaders::default(),
+            lending: Arc::default(),
             workers: workers.clone(),
         });
         let serving = shared.clone();
@@ -455,10 +468,25 @@ impl TransferService {
     }
 
     /// Fetches a batch of small chunks and returns them in order once all have arrived. In a batch of several, a chunk
-    /// over 64 KiB counts as missing. Otherwise as [`fetch`](Self::fetch).
+    /// over 64 KiB may count as missing, but only if another chunk is returned. Otherwise as [`fetch`](Self::fetch).
     pub async fn fetch_all(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
+        let mut replies = self.want(peer, WantKind::Want, &cids).await?;
+        // Without any chunk, the caller would conclude that the peer has none of them.
+        if !replies.iter().any(|reply| matches!(reply, ChunkReply::Found(_)))
+            && let Some(at) = replies.iter().position(|reply| matches!(reply, ChunkReply::TooLarge))
+        {
+            replies[at] = self.want_one(peer, WantKind::Want, cids[at]).await?;
+        }
+        Ok(replies.into_iter().map(ChunkReply::found).collect())
+    }
+
+    async fn want(&self, peer: PeerId, kind: WantKind, cids: &[Cid]) -> Result<Vec<ChunkReply>, TransferError> {
         self.shared.requested_chunks.fetch_add(cids.len() as u64, Ordering::Relaxed);
-        self.shared.request(peer, async |session| session.want(cids.clone()).await).await
+        self.shared.request(peer, async |session| session.want(kind, cids.to_vec()).await).await
+    }
+
+    async fn want_one(&self, peer: PeerId, kind: WantKind, cid: Cid) -> Result<ChunkReply, TransferError> {
+        Ok(self.want(peer, kind, &[cid]).await?.pop().unwrap_or(ChunkReply::Missing))
     }
 
     /// Stores a chunk on the peer and waits until it is synced there. A large chunk is not uploaded if the peer has it

@@ -1,40 +1,24 @@
 //! Streams all or part of a DAG as a CAR in traversal order, with bounded read-ahead. Nothing is stored.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::{
-    FutureExt as _, StreamExt as _,
-    future::BoxFuture,
-    stream::{self, BoxStream, FuturesUnordered},
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
 };
-use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_util::lock;
 use p2p_protocol::{
-    Chunk, Cid, car,
-    dag::{ChunkStep, ChunkWalker, DagScope},
+    Chunk, Cid, Codec, MAX_CHUNK_BYTES, SpelledCid, car,
+    dag::{ChunkChildren, ChunkVisit, DagScope, VisitedChunks, v0_links},
 };
 
-use super::{
-    ExportError, Result,
-    cat::PIECE_BYTES,
-    read_ahead::{ReadAheadWindow, ReadBudget, ReadLease},
+use super::{ExportError, Result, cat::PIECE_BYTES};
+use crate::{
+    inspect::{ReadError, ResolvedNode, dag_error, fetch_error},
+    walk::{NODE_BYTES, SLACK_BYTES, TreeWalker, WalkStep, WalkedStep},
 };
-use crate::inspect::{ResolvedNode, dag_error, fetch_error};
-
-/// Chunks that are fetched ahead of the reader.
-const AHEAD_CHUNKS: usize = 16;
-/// Maximum bytes buffered or in flight when this is the only reader. While the window is full, only the next chunk is
-/// requested.
-const AHEAD_BYTES: u64 = 32 << 20;
-/// Bytes charged to the read-ahead window for a chunk whose length is not known yet. Equals the default chunk size.
-const UNKNOWN_BYTES: u64 = 1 << 20;
-/// Size hint passed to the chunk source.
-const CHUNK_BYTES: u64 = 256 * 1024;
-
-type CarFetchResult = std::result::Result<Chunk, FetchError>;
 
 /// Selects the chunks that a CAR contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,16 +36,68 @@ impl CarOptions {
     pub const ALL: Self = Self { scope: DagScope::All, include_path: false, repeats: false };
 }
 
-struct CarStream<S> {
+struct CarExport<S> {
     source: S,
     reference: String,
-    walker: ChunkWalker,
-    /// Requested chunks, with the result of those that arrived.
-    ahead: BTreeMap<Cid, (ReadLease, Option<CarFetchResult>)>,
-    window: Arc<ReadAheadWindow>,
-    fetching: FuturesUnordered<BoxFuture<'static, (Cid, CarFetchResult)>>,
-    /// Output that is ready to be yielded.
-    pieces: VecDeque<Bytes>,
+    /// The resolved node, which is not fetched again.
+    root: Chunk,
+    /// The chunks that the CAR has so far, unless it repeats chunks.
+    written: Option<Mutex<VisitedChunks>>,
+}
+
+struct CarStep<S> {
+    reader: Arc<CarExport<S>>,
+    visit: ChunkVisit,
+    /// The CID as the parent links to it.
+    label: SpelledCid,
+    expected_bytes: u64,
+}
+
+impl<S> CarStep<S> {
+    fn all(reader: &Arc<CarExport<S>>, visits: Vec<ChunkVisit>, is_v0: impl Fn(&Cid) -> bool) -> Vec<Self> {
+        let step = |visit: ChunkVisit| {
+            let most = if visit.cid.codec == Codec::Raw { MAX_CHUNK_BYTES as u64 } else { NODE_BYTES };
+            let label = SpelledCid::v0_if(visit.cid, is_v0(&visit.cid));
+            Self { reader: reader.clone(), visit, label, expected_bytes: visit.tsize.min(most) }
+        };
+        visits.into_iter().map(step).collect()
+    }
+}
+
+impl<S: ChunkSource> WalkStep for CarStep<S> {
+    /// A chunk, its label, and whether all its descendants follow.
+    type Item = Result<(Chunk, SpelledCid, bool), ReadError>;
+
+    fn expected_bytes(&self) -> u64 {
+        self.expected_bytes
+    }
+
+    async fn read(self, _: u64) -> WalkedStep<Self> {
+        let CarExport { source, reference, root, written } = &*self.reader;
+        let cid = self.visit.cid;
+        if written.as_ref().is_some_and(|written| lock(written).has_all_of(&cid)) {
+            return WalkedStep::replaced_by(Vec::new());
+        }
+        let chunk = match cid == *root.cid() {
+            true => root.clone(),
+            false => match source.chunk(cid, self.expected_bytes).await {
+                Ok((chunk, _)) => chunk,
+                Err(why) => return WalkedStep::last(Err(fetch_error(reference, &why))),
+            },
+        };
+        let held_bytes = chunk.len() as u64;
+        if held_bytes > self.expected_bytes.max(SLACK_BYTES) {
+            return WalkedStep::replaced_by(vec![Self { expected_bytes: held_bytes, ..self }]);
+        }
+        match self.visit.children(&chunk) {
+            Ok(ChunkChildren { visits, is_whole }) => {
+                let old_style = v0_links(&chunk);
+                let children = Self::all(&self.reader, visits, |child| old_style.contains(child));
+                WalkedStep { item: Some(Ok((chunk, self.label, is_whole))), held_bytes, children }
+            }
+            Err(why) => WalkedStep::last(Err(dag_error(reference, why))),
+        }
+    }
 }
 
 /// Streams resolved content as a CAR.
@@ -69,77 +105,37 @@ pub(super) fn stream<S: ChunkSource>(
     resolved: ResolvedNode<S>,
     reference: &str,
     options: CarOptions,
-    budget: &ReadBudget,
+    walker: &TreeWalker,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     if resolved.source.decrypts() {
         return Err(ExportError::Sealed(reference.to_owned()));
     }
     let root = *resolved.chunk.cid();
     let path = if options.include_path { &resolved.path_chunks[..] } else { &[] };
-    let window = budget.window(AHEAD_BYTES);
-    let reading = CarStream {
+    let tops = ChunkVisit::tops(path, root, options.scope);
+    let reader = Arc::new(CarExport {
         source: resolved.source,
         reference: reference.to_owned(),
-        walker: ChunkWalker::new(path, root, options.scope, options.repeats),
-        // The root was already fetched during resolution.
-        ahead: BTreeMap::from([(root, (window.lease(resolved.chunk.len() as u64), Some(Ok(resolved.chunk))))]),
-        window,
-        fetching: FuturesUnordered::new(),
-        pieces: VecDeque::from([car::header(&[root]).into()]),
-    };
-    let next = |mut reading: CarStream<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
-    Ok(stream::try_unfold(reading, next).boxed())
+        root: resolved.chunk,
+        written: (!options.repeats).then(Mutex::default),
+    });
+    // No link spells the root, so it keeps the version in which it was asked for.
+    let is_v0 = reference.starts_with("Qm");
+    let blocks = walker.walk(CarStep::all(&reader, tops, |_| is_v0)).map(move |visited| {
+        let (chunk, label, is_whole) = visited??;
+        let is_new = reader.written.as_ref().is_none_or(|written| lock(written).insert(chunk.cid(), is_whole));
+        let pieces = if is_new { block_pieces(&chunk, label) } else { Vec::new() };
+        Result::<_>::Ok(stream::iter(pieces).map(Result::<_>::Ok))
+    });
+    let pieces =
+        stream::iter([Ok(car::spelled_header(&[SpelledCid::v0_if(root, is_v0)]).into())]).chain(blocks.try_flatten());
+    // The stream ends after an error.
+    let until_error =
+        stream::try_unfold(pieces, async |mut pieces| Ok(pieces.try_next().await?.map(|it| (it, pieces))));
+    Ok(until_error.boxed())
 }
 
-impl<S: ChunkSource> CarStream<S> {
-    async fn next(&mut self) -> Result<Option<Bytes>> {
-        loop {
-            if let Some(piece) = self.pieces.front_mut() {
-                let length = piece.len().min(PIECE_BYTES);
-                let part = piece.split_to(length);
-                if piece.is_empty() {
-                    self.pieces.pop_front();
-                }
-                return Ok(Some(part));
-            }
-            let Some(ChunkStep { cid, revisit }) = self.walker.next_step() else { return Ok(None) };
-            let chunk = self.chunk(cid).await.map_err(|why| fetch_error(&self.reference, &why))?;
-            self.walker.supply(&chunk).map_err(|why| dag_error(&self.reference, why))?;
-            if !revisit {
-                self.pieces.push_back(car::block_prefix(&chunk).into());
-                self.pieces.extend(Some(chunk.into_bytes()).filter(|bytes| !bytes.is_empty()));
-            }
-        }
-    }
-
-    /// Waits for `cid` while prefetching the chunks after it.
-    async fn chunk(&mut self, cid: Cid) -> CarFetchResult {
-        loop {
-            self.fill();
-            if let Some((_, Some(_))) = self.ahead.get(&cid)
-                && let Some((_, Some(fetched))) = self.ahead.remove(&cid)
-            {
-                return fetched;
-            }
-            let Some((arrived, fetched)) = self.fetching.next().await else { return Err(FetchError::Stopped) };
-            let lease = self.window.lease(fetched.as_ref().map_or(0, Chunk::len) as u64);
-            self.ahead.insert(arrived, (lease, Some(fetched)));
-        }
-    }
-
-    fn fill(&mut self) {
-        for (index, cid) in self.walker.upcoming(AHEAD_CHUNKS).enumerate() {
-            let full = self.fetching.len() >= AHEAD_CHUNKS || !self.window.has_space();
-            if index > 0 && full {
-                return;
-            }
-            if self.ahead.contains_key(&cid) {
-                continue;
-            }
-            let source = self.source.clone();
-            self.ahead.insert(cid, (self.window.lease(UNKNOWN_BYTES), None));
-            let fetching = async move { (cid, source.chunk(cid, CHUNK_BYTES).await.map(|(chunk, _)| chunk)) };
-            self.fetching.push(fetching.boxed());
-        }
-    }
+fn block_pieces(chunk: &Chunk, label: SpelledCid) -> Vec<Bytes> {
+    let content = chunk.bytes().chunks(PIECE_BYTES).map(|piece| chunk.bytes().slice_ref(piece));
+    [car::spelled_prefix(label, chunk.len() as u64).into()].into_iter().chain(content).collect()
 }

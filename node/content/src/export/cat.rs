@@ -1,5 +1,6 @@
 //! Streams a file's bytes in order, with bounded read-ahead.
 
+use crate::read_ahead::{ReadAheadWindow, ReadBudget, ReadLease};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,12 +17,7 @@ use p2p_protocol::{
     dag::{DagNode, FileStep, FileWalker, check_leaf},
 };
 
-use super::{
-    DiskSources, ExportError, Result,
-    disk_sources::WantedLeaf,
-    read_ahead::{ReadAheadWindow, ReadBudget, ReadLease},
-    reuse::chunker_of_leaf,
-};
+use super::{DiskSources, ExportError, Result, disk_sources::WantedLeaf, reuse::chunker_of_leaf};
 use crate::inspect::{ResolvedNode, dag_error, fetch_error};
 
 /// Content bytes prefetched when this is the only reader: enough to keep several peers busy while the reader pauses.
@@ -83,6 +79,12 @@ pub(super) fn stream<S: ChunkSource>(
     };
     let next = |mut reading: CatStream<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
     Ok(stream::try_unfold(reading, next).boxed())
+}
+
+/// Streams all of a resolved file.
+pub(crate) fn stream_whole(file: ResolvedNode, budget: &ReadBudget) -> BoxStream<'static, Result<Bytes>> {
+    let name = file.label.clone();
+    stream(file, &name, 0, None, budget, None).unwrap_or_else(|why| stream::iter([Err(why)]).boxed())
 }
 
 impl<S: ChunkSource> CatStream<S> {

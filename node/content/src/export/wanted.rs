@@ -194,8 +194,11 @@ impl WantedState {
         default_mode: Option<u32>,
         unrestored: &UnrestoredSet,
     ) -> io::Result<FileStatus> {
-        let note =
-            |what| Some(what).filter(|_| !self.is_carried_over).into_iter().for_each(|what| unrestored.note(what));
+        let note = |what| {
+            if !self.is_carried_over {
+                unrestored.note(what);
+            }
+        };
         let mut status = entry.status()?;
         let mut allowed = u32::MAX;
         if let Some(EntryAttributes { owner, extended, .. }) = &self.attributes {

@@ -17,6 +17,9 @@ use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Resu
 /// checksum.
 pub type AnnotationMaker = Box<dyn FnOnce() -> FileAnnotation + Send>;
 
+/// A stream of up to this size is hashed inline, which is faster than waking a thread.
+const INLINE_BYTES: u64 = 32 << 10;
+
 /// Reads a stream in batches.
 pub(super) struct StreamReader {
     reader: Box<dyn AsyncRead + Send + Unpin>,
@@ -24,8 +27,9 @@ pub(super) struct StreamReader {
     profile: DagProfile,
     leaves: Option<LeafHasher>,
     root: Option<DagLink>,
+    is_first_batch: bool,
     /// Creates the file's annotation, if any. The annotated root joins the last batch, so that a small file needs only
-    /// one disk sync.
+    /// one write to the store.
     pub(super) annotation: Option<AnnotationMaker>,
 }
 
@@ -34,7 +38,7 @@ impl StreamReader {
         let profile = options.profile();
         let leaves = Some(LeafHasher::new(FileMetadata::default(), profile.clone()));
         let chunker = new_chunker(options.chunker, "-")?.starting_small();
-        Ok(Self { reader, chunker, profile, leaves, root: None, annotation: None })
+        Ok(Self { reader, chunker, profile, leaves, root: None, is_first_batch: true, annotation: None })
     }
 }
 
@@ -56,6 +60,8 @@ impl BatchReader for StreamReader {
         if ended {
             self.chunker.finish().into_iter().for_each(|leaf| leaves.push(leaf));
         }
+        let is_small = ended && self.is_first_batch && batch.bytes <= INLINE_BYTES;
+        self.is_first_batch = false;
         let step = move || {
             if ended {
                 let mut link = leaves.finish(&mut batch);
@@ -72,7 +78,7 @@ impl BatchReader for StreamReader {
             }
             Ok((self, batch))
         };
-        blocking.run(step).await?
+        if is_small { step() } else { blocking.run(step).await? }
     }
 
     fn done(&self) -> bool {

@@ -97,7 +97,7 @@ impl Inspect {
         let fetch = self.fetch.for_purpose(FetchPurpose::Background);
         let job = fetch.begin(version.root, vec![version.publisher], version.replicas);
         let mut chunks = PublicationChunks::new(version, &version.label, &job);
-        let mut holders = HolderFinder::new(self.transfer.clone(), self.locate.clone());
+        let holders = HolderFinder::new(self.transfer.clone(), self.locate.clone());
         loop {
             let batch = match chunks.next(BATCH).await {
                 Ok(batch) if batch.is_empty() => return Ok(true),
@@ -168,7 +168,8 @@ impl Inspect {
             diff.surplus = 0;
         }
         if checker.report.missing > 0 || !complete {
-            checker.report.lost = find_lost_files(&found, checker.report.chunks, &checker.missing, reference).await?;
+            let chunks = checker.report.chunks;
+            checker.report.lost = find_lost_files(&self.walker, &found, chunks, checker.missing, reference).await?;
         }
         Ok(checker.report)
     }

@@ -53,6 +53,16 @@ pub async fn measure_dag<S: ChunkSource>(
     Ok((kind, walk(source, &[root], reference, LevelScope::AllChunks, visit).await?.size))
 }
 
+/// Calls `visit` for each chunk of the DAGs under `roots`, without fetching raw leaves.
+pub async fn visit_chunks<S: ChunkSource>(
+    source: &S,
+    roots: &[Cid],
+    reference: &str,
+    visit: impl FnMut(Cid, u64) -> Result<()>,
+) -> Result<()> {
+    walk(source, roots, reference, LevelScope::AllChunks, visit).await.map(drop)
+}
+
 /// Walks the DAGs under `roots`. Calls `visit` at least once for each chunk in `scope`, with its length if known. Raw
 /// leaves are visited without being fetched.
 pub(super) async fn walk<S: ChunkSource>(

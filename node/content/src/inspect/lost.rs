@@ -1,18 +1,16 @@
 //! Finds the files that missing chunks belong to. A file counts as lost if even one of its chunks is missing.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, sync::Arc};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::TryStreamExt as _;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_protocol::{
-    Cid, Codec, Multihash,
+    Cid, Codec, MAX_CHUNK_BYTES, Multihash,
     dag::{DagNode, DirectoryEntry, ShardLink, decode},
 };
 
-use super::{
-    FETCH_CONCURRENCY, ResolvedNode, Result, dag_error, fetch_error,
-    level_walk::{MAX_LEVEL_WIDTH, NODE_BYTES},
-};
+use super::{ResolvedNode, Result, dag_error, fetch_error};
+use crate::walk::{NODE_BYTES, TreeWalker, WalkStep, WalkedStep};
 
 /// Maximum total bytes of the listed paths. With escaping, they still fit into one line of the local API.
 const MAX_LISTED_BYTES: usize = 512 * 1024;
@@ -20,6 +18,8 @@ const MAX_LISTED_BYTES: usize = 512 * 1024;
 /// because a few nodes with repeated links can expand to 2^30 files.
 const BASE_LINKS: u64 = 1 << 20;
 const LINKS_PER_CHUNK: u64 = 16;
+/// An entry's listing is expected to take its total size divided by this number.
+const LISTING_DIVISOR: u64 = 16;
 
 /// The files of a tree that cannot be read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -33,7 +33,7 @@ pub struct LostFiles {
 }
 
 /// A set of missing chunks, keyed by hash prefix at about 16 bytes each.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct MissingChunks {
     prefixes: HashSet<[u8; 8]>,
     /// Whether the chunks are only assumed to be lost, so that they count as lost even though they can be fetched.
@@ -81,42 +81,73 @@ struct ExaminedEntry {
     links: u64,
 }
 
+struct LossSearch<S> {
+    source: S,
+    missing: MissingChunks,
+    reference: String,
+}
+
+struct SuspectStep<S> {
+    search: Arc<LossSearch<S>>,
+    suspect: SuspectEntry,
+}
+
+impl<S: ChunkSource> WalkStep for SuspectStep<S> {
+    type Item = Result<(DirectoryEntry, ExaminedEntry)>;
+
+    fn expected_bytes(&self) -> u64 {
+        let DirectoryEntry { cid, tsize, .. } = self.suspect.link;
+        match cid.codec {
+            Codec::Raw if self.suspect.is_cut_off || self.search.missing.is_assumed => 0,
+            Codec::Raw => tsize.min(MAX_CHUNK_BYTES as u64),
+            // A large entry may be a folder with a long listing.
+            _ => (tsize / LISTING_DIVISOR).min(MAX_CHUNK_BYTES as u64),
+        }
+    }
+
+    async fn read(self, _: u64) -> WalkedStep<Self> {
+        let LossSearch { source, missing, reference } = &*self.search;
+        let mut entry = match examine(source, &self.suspect, missing, reference).await {
+            Ok(entry) => entry,
+            Err(why) => return WalkedStep::last(Err(why)),
+        };
+        let path = &self.suspect.link.name;
+        let mut held_bytes = 0;
+        let mut children = Vec::new();
+        for mut suspect in std::mem::take(&mut entry.children) {
+            if !path.is_empty() {
+                suspect.link.name = format!("{path}/{}", suspect.link.name);
+            }
+            held_bytes += (size_of::<Self>() + suspect.link.name.len()) as u64;
+            children.push(Self { search: self.search.clone(), suspect });
+        }
+        WalkedStep { item: Some(Ok((self.suspect.link, entry))), held_bytes, children }
+    }
+}
+
 /// Finds the files at or below `top` that need one of the `missing` chunks. `chunks` is the number of distinct chunks
 /// in the tree.
 ///
 /// # Errors
 /// Fails if a chunk is malformed, or if fetching fails for another reason than that no machine has the chunk.
 pub async fn find_lost_files<S: ChunkSource>(
+    walker: &TreeWalker,
     top: &ResolvedNode<S>,
     chunks: u64,
-    missing: &MissingChunks,
+    missing: MissingChunks,
     reference: &str,
 ) -> Result<LostFiles> {
     let mut lost = LostFiles::default();
     let mut listed_bytes = 0;
     let mut links_left = BASE_LINKS + LINKS_PER_CHUNK * chunks;
     let link = DirectoryEntry { name: String::new(), cid: *top.chunk.cid(), tsize: top.stated_bytes.unwrap_or(0) };
-    let mut waiting = vec![SuspectEntry { link, is_cut_off: false }];
-    let mut running = FuturesUnordered::new();
-    while links_left > 0 {
-        // While the queue is long, entries are examined one at a time, because each may be a large folder that
-        // lengthens it further.
-        let concurrency = if waiting.len() > MAX_LEVEL_WIDTH { 1 } else { FETCH_CONCURRENCY };
-        while running.len() < concurrency
-            && let Some(suspect) = waiting.pop()
-        {
-            running.push(async move { (examine(&top.source, &suspect, missing, reference).await, suspect.link) });
-        }
-        tokio::task::coop::consume_budget().await;
-        let Some((entry, DirectoryEntry { name: path, tsize, .. })) = running.next().await else { break };
-        let entry = entry?;
+    let search = Arc::new(LossSearch { source: top.source.clone(), missing, reference: reference.to_owned() });
+    let mut examined = walker.walk(vec![SuspectStep { search, suspect: SuspectEntry { link, is_cut_off: false } }]);
+    while links_left > 0
+        && let Some(next) = examined.try_next().await?
+    {
+        let (DirectoryEntry { name: path, tsize, .. }, entry) = next?;
         links_left = links_left.saturating_sub(entry.links);
-        for mut child in entry.children {
-            if !path.is_empty() {
-                child.link.name = format!("{path}/{}", child.link.name);
-            }
-            waiting.push(child);
-        }
         if entry.is_lost {
             lost.count += 1;
             lost.bytes = lost.bytes.saturating_add(entry.size.unwrap_or(tsize));

@@ -1,5 +1,6 @@
 //! Parses and resolves references: a CID or a published name, an optional version, and a path.
 
+use super::child_links;
 use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
 use p2p_node_cluster::copies::{
@@ -105,6 +106,23 @@ impl<S> ResolvedNode<S> {
     /// Returns the decoded chunk.
     pub fn node(&self) -> &DagNode {
         &self.node
+    }
+}
+
+impl ResolvedNode {
+    /// Returns the approximate size of everything below this node.
+    pub fn total_bytes(&self) -> u64 {
+        let linked = || {
+            let links = child_links(&self.chunk, &self.node).unwrap_or_default();
+            links.iter().fold(self.chunk.len() as u64, |sum, (_, bytes)| sum.saturating_add(*bytes))
+        };
+        self.node.file_size().unwrap_or_else(linked)
+    }
+
+    /// Declares that everything below this node is read in one pass. See [`FetchJob::streaming`].
+    #[must_use]
+    pub fn streaming(self) -> Self {
+        Self { source: self.source.clone().streaming(self.total_bytes()), ..self }
     }
 }
 

@@ -436,6 +436,13 @@ mod tests {
     }
 
     #[test]
+    fn many_double_stars_do_not_take_exponential_time() {
+        let list = PatternList::of_file(&("**/".repeat(40) + "b"), Path::new("/"));
+        assert_eq!(list.excludes(&["a"; 40], true), None);
+        assert_eq!(list.excludes(&["a", "a", "b"], true), Some(true));
+    }
+
+    #[test]
     fn a_pattern_file_in_mixed_encodings_is_refused_with_the_cause() {
         let wide = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
         assert_eq!(PatternList::decode(&wide("\u{feff}Zürich\r\n")).as_deref(), Ok("Zürich\r\n"));

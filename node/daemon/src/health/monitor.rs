@@ -261,6 +261,13 @@ impl Monitor {
         self.record().alerts.open()
     }
 
+    pub(crate) fn current_alerts(&self, verdict: &super::verdict::Verdict) -> Vec<Alert> {
+        let keys = BTreeSet::from_iter(verdict.for_alerts().filter_map(|finding| finding.key()));
+        // A folder that is being saved has no question left, although its alert is not cleared yet.
+        let may_hold = |key: &str| verdict.is_undecided(key) && !key.contains("/folder/");
+        self.record().alerts.open_where(|key| keys.contains(key) || may_hold(key))
+    }
+
     pub(crate) fn last_restore_test(&self) -> Option<RestoreTestReport> {
         self.record().drill.clone()
     }
@@ -311,6 +318,10 @@ impl LocalNode {
             for Alert { kind, label, message } in monitor.record().alerts.dismiss(&machine.peer_id) {
                 lines.push(NoticeLine { kind, name: label, message });
             }
+        }
+        // This frees a friend's deleted files, so it must not be a side effect of dismissing something else.
+        if lines.is_empty() {
+            lines = self.friends().dismiss().await?;
         }
         monitor.save().await;
         monitor.queues_changed.send_replace(());

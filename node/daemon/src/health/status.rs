@@ -171,11 +171,15 @@ impl NodeStatus<'_> {
         let overview = verdict.overview(&facts);
         let for_devices = verdict.for_devices();
         let offers_archive = facts.offers_archive();
+        let needs_join_code = facts.needs_join_code();
+        let current_alerts = self.node.monitor().current_alerts(&verdict);
         JudgedStatus {
             for_devices: for_devices.summary(),
             overview_for_devices: for_devices.overview(&facts),
             status: StatusReport { safety: Some(safety), overview: Some(overview), offers_archive, ..facts.status },
             findings: verdict.findings().cloned().collect(),
+            current_alerts,
+            needs_join_code,
         }
     }
 
@@ -240,6 +244,10 @@ pub struct JudgedStatus {
     pub overview_for_devices: StatusOverview,
     /// The findings on which the verdict is based.
     pub findings: Vec<Finding>,
+    /// The open alerts whose problem still exists. An alert stays open for a while longer, in case the problem returns.
+    pub current_alerts: Vec<crate::report::Alert>,
+    /// Whether the other machines refuse this one until it has the network's current code.
+    pub needs_join_code: bool,
 }
 
 fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {

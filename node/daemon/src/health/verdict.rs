@@ -10,6 +10,7 @@ mod command;
 mod copies;
 pub(crate) mod devices;
 mod finding;
+mod friends;
 mod kind;
 pub(crate) mod limits;
 mod machines;
@@ -56,7 +57,9 @@ pub(crate) use self::{
 use crate::{
     calendar::WEEK,
     messages::listed,
-    report::{MachineReport, MachineState, SafetyLevel, SafetyReport, StatusOverview, StatusReport, SyncState},
+    report::{
+        FriendLine, MachineReport, MachineState, SafetyLevel, SafetyReport, StatusOverview, StatusReport, SyncState,
+    },
     settings::{DEFAULT_REPLICAS, MachineRole},
 };
 
@@ -86,6 +89,8 @@ pub(crate) struct Facts {
     pub(crate) gaps: Vec<SaveGap>,
     /// For each of this machine's backups whose last run worked but missed unsaved changes, the folders with those.
     pub(crate) missed_by_backup: BTreeMap<String, Vec<String>>,
+    /// The friends whose backups this machine keeps.
+    pub(crate) friends: Vec<FriendLine>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
     /// For each folder that fails because a drive has claimed its name, the machine that serves that drive.
@@ -154,6 +159,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             own::findings(facts, voice),
             archives::own(facts),
             backups::own(facts),
+            friends::findings(facts),
             devices::findings(facts),
             workers::findings(facts),
             records::findings(facts, voice),
@@ -262,6 +268,13 @@ impl Facts {
         let is_laptop = self.this().sleeps || self.status.role == MachineRole::Light;
         let has_others = self.status.machines[1..].iter().any(|machine| machine.state != MachineState::Excluded);
         is_laptop && has_others && self.status.peers == 0
+    }
+
+    /// Returns whether this machine was locked out, or has no connection and is refused for its key.
+    pub(crate) fn needs_join_code(&self) -> bool {
+        // A machine that was locked out refuses this one too, so some other machine must be missing.
+        let is_cut_off = self.status.peers == 0 && !self.in_state(&[MachineState::Away]).is_empty();
+        self.status.identity == Some(crate::report::IdentityFault::ShutOut) || self.is_refused && is_cut_off
     }
 
     /// Returns how long another machine must remain unreachable, once that is noticed, before an alert is raised.
@@ -387,7 +400,17 @@ impl Verdict {
                 finding.report.level = SafetyLevel::Safe;
             }
         }
-        self.with_copies(findings)
+        let mut findings = self.with_copies(findings);
+        // Nothing is known about the changes in a paused folder, so no finding may speak of everything.
+        if findings[0].kind == FindingKind::Safe
+            && let Some(paused) = findings.iter().position(|finding| finding.kind == FindingKind::FolderPaused)
+        {
+            findings[0].report.notes.clear();
+            findings[..=paused].rotate_right(1);
+        }
+        // Of two findings with one level, the earlier becomes the headline.
+        findings.sort_by_key(Finding::is_about_others);
+        findings
     }
 
     fn with_copies(&self, mut findings: Vec<Finding>) -> Vec<Finding> {

@@ -12,7 +12,10 @@ use std::{
 };
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
-use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose,
+};
 use zeroize::Zeroizing;
 
 use super::pair::{CertificatePair, PemFile};
@@ -122,15 +125,14 @@ impl OwnCertificate {
         let mut authority = described(Vec::new(), format!("p2p-node {:08x}", rand::random::<u32>()))?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let authority_key = KeyPair::generate()?;
-        let authority = authority.self_signed(&authority_key)?;
+        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
 
         let mut own = described(names, self.hosts.first().cloned().unwrap_or_default())?;
         own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         own.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
-        let own = own.signed_by(&key, &authority, &authority_key)?;
+        let own = own.signed_by(&key, &authority)?;
         Ok([key.serialize_pem(), own.pem(), authority.pem()].concat().into())
     }
 }

@@ -14,6 +14,7 @@ use p2p_node_util::boxed;
 
 use super::{LocalNode, NodeError, Result};
 use crate::{
+    error::Error,
     identity,
     identity::{io_error, network},
     report::NewIdentity,
@@ -54,11 +55,35 @@ impl LocalNode {
     /// Fails if the data directory cannot be written.
     #[boxed]
     pub async fn renew(&self) -> Result<IdentityChange> {
+        let now = self.next_identity().await?;
+        self.inner.restart.cancel();
+        Ok(IdentityChange { before: self.inner.services.network.local(), now })
+    }
+
+    /// Asks the host program to restart a locked-out machine with the network's new code, and returns the identity that
+    /// it will have. The old identity stays locked out.
+    ///
+    /// # Errors
+    /// Fails if the code is of another network, or has the key that this machine already knows.
+    #[boxed]
+    pub async fn rejoin(&self, network: network::SavedNetwork) -> crate::error::Result<PeerId> {
+        let offered = network.admission.membership();
+        let hint = "copy the current one on another machine, under Machines, Add another machine";
+        if offered.id() != self.network_id() {
+            return Err(Error::usage("This code belongs to another network").hint(hint));
+        }
+        if offered.secret() == self.membership().secret() {
+            return Err(Error::usage("This is the old code").hint(hint));
+        }
+        let identity = self.next_identity().await?;
+        self.inner.requested.send_replace(Some(network));
+        Ok(identity)
+    }
+
+    async fn next_identity(&self) -> Result<PeerId> {
         let directory = self.data_dir().to_owned();
         let next = tokio::task::spawn_blocking(move || identity::create_next(&directory));
-        let next = next.await.map_err(|_| NodeError::Opening)??;
-        self.inner.restart.cancel();
-        Ok(IdentityChange { before: self.inner.services.network.local(), now: next.public().to_peer_id() })
+        Ok(next.await.map_err(|_| NodeError::Opening)??.public().to_peer_id())
     }
 
     /// Returns a token that is cancelled when the node must restart, with a new identity or in another network.

@@ -5,7 +5,7 @@ use crate::{
     error::{Error, Result},
     messages::machines,
     report::MachineState::{Draining, Excluded, NotStoring},
-    settings::{MachineRole, SettingChange, save_changes},
+    settings::{MachineRole, SettingChange, Settings},
 };
 
 impl LocalNode {
@@ -44,38 +44,60 @@ impl LocalNode {
         if role == self.role() {
             return Ok(());
         }
-        if self.services().store.is_ephemeral() {
-            return Err(Error::refused("An ephemeral machine is always light")
-                .hint("join again with a different data directory"));
-        }
-        if self.services().archive.is_some() {
-            return Err(NodeError::LightArchive.into());
-        }
-        if self.services().store.usage().capacity_bytes == 0 {
-            return Err(Error::refused("The role is fixed by a capacity of 0")
-                .hint("change the capacity and restart the daemon"));
-        }
-        self.request_change(vec![SettingChange::Role(role)])
+        self.request_change(&[SettingChange::new("role", role)])
     }
 
     /// Saves the changes in the settings file, and asks the daemon to restart the node with them. Performs blocking
     /// I/O.
     ///
     /// # Errors
-    /// Fails if something other than the settings file determines one of the settings, or the file cannot be written.
-    pub fn request_change(&self, change: Vec<SettingChange>) -> Result<()> {
+    /// Fails if something other than the settings file determines one of the settings, the node could not start with
+    /// them, or the file cannot be written.
+    pub fn request_change(&self, changes: &[SettingChange]) -> Result<()> {
         // A restart applies only one pending change, so refuse a second.
-        if self.inner.requested_change.borrow().is_some() {
+        if self.has_pending_change() {
             return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
         }
-        save_changes(&change, &self.inner.settings)?;
-        self.inner.requested_change.send_replace(Some(change));
+        let next = self.settings().changed(changes)?;
+        if next.role == MachineRole::Full && changes.iter().any(|change| change.key == "role") {
+            if self.services().store.is_ephemeral() {
+                return Err(Error::refused("An ephemeral machine is always light")
+                    .hint("join again with a different data directory"));
+            }
+            if next.capacity_bytes == Some(0) {
+                return Err(Error::refused("The role is fixed by a capacity of 0").hint("change the capacity too"));
+            }
+        }
+        let is_light = next.role == MachineRole::Light || next.capacity_bytes == Some(0);
+        if is_light && next.archive.unwrap_or(self.is_archive()) {
+            return Err(NodeError::LightArchive.into());
+        }
+        if next.site.is_some() && !self.membership().is_private() {
+            return Err(NodeError::SiteInOpenNetwork.into());
+        }
+        self.settings().save(changes)?;
+        self.inner.requested_change.send_replace(Some(Box::new(next)));
         Ok(())
     }
 
-    /// Waits until a setting is changed. Cancel-safe.
-    pub async fn requested_change(&self) -> Option<Vec<SettingChange>> {
+    /// Returns whether the node is about to restart with other settings.
+    pub fn has_pending_change(&self) -> bool {
+        self.inner.requested_change.borrow().is_some()
+    }
+
+    /// Waits until a setting is changed, and returns the new settings. Cancel-safe.
+    pub async fn requested_change(&self) -> Option<Box<Settings>> {
         let mut requested = self.inner.requested_change.subscribe();
         requested.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// Returns the settings, completed by the values that the data directory remembers.
+    pub fn settings_in_effect(&self) -> Settings {
+        let site = Some(self.monitor().place.site.clone());
+        Settings { site, role: self.role(), archive: Some(self.is_archive()), ..self.settings().clone() }
+    }
+
+    fn is_archive(&self) -> bool {
+        self.services().archive.is_some()
     }
 }

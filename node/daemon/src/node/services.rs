@@ -7,6 +7,7 @@
 //!        └─ catalogue + catalogue sync                    (publications)
 //! ```
 
+use p2p_node_content::walk::TreeWalker;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use libp2p::identity::Keypair;
@@ -284,6 +285,7 @@ impl Services {
             archive: archive_records.clone(),
             scratch: scratch.clone(),
             blocking: blocking.clone(),
+            walker: TreeWalker::new(workers.group()),
         };
         if storing && is_private {
             far_site::start(inspect.clone(), repair.clone(), &workers.group());
@@ -323,6 +325,7 @@ impl Services {
             tasks: workers.group(),
         })?;
         let sync_deps = SyncDeps {
+            stale_inventories: Default::default(),
             fs: fs.clone(),
             ingest: ingest.clone(),
             catalogue: catalogue.clone(),

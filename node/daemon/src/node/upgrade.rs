@@ -8,7 +8,7 @@ use p2p_node_content::{
     ingest,
     migrate::format_1::{ADOPT_AFTER, PassReport, Republisher},
 };
-use p2p_node_net::{self as net, Listen, NetConfig, TransportKind};
+use p2p_node_net::{self as net, Listen, NetConfig, TransportKind, pair::PairHost};
 use p2p_node_store::{
     Store,
     convert::{
@@ -45,7 +45,9 @@ pub(super) async fn open_converted_copy(settings: &mut Settings) -> Result<Store
     };
     let store = network_move::open_store(&copy.path(), None).await?;
     let in_copy = Settings { data_dir: copy.path(), ..settings.clone() };
-    let node = LocalNode::start_on(in_copy, store, rand::random(), net::BandwidthLimiter::default(), isolated).await?;
+    // Format 1 has no friends, so this starts no swarm.
+    let pairs = PairHost::Real { listen: Vec::new(), bandwidth: net::BandwidthLimiter::default(), multicasts: false };
+    let node = LocalNode::start_on(in_copy, store, rand::random(), pairs, isolated).await?;
     settings.network = Some(node.inner.admission.clone());
     node.stop().await?;
     let capacity_bytes = settings.capacity_bytes;

@@ -54,6 +54,10 @@ pub struct BackupLine {
     /// The site of the backup's target. Omitted if the backup is at its writer's site.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    /// True if the friend who keeps the backup is on the writer's local network, so that it may not be a separate site.
+    /// Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub nearby: bool,
     /// Location of the backup, without credentials. This and the following fields appear only on the machine that
     /// writes the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,6 +87,32 @@ pub struct BackupLine {
     /// If no check has finished for two weeks, the reason. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<String>,
+    /// The space at the friend who keeps the backup, after the last run. Omitted for other targets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<BackupQuota>,
+    /// The TCP and UDP port on which this machine listens for that friend. Omitted for other targets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// Since when that friend's machine has not been connected. Omitted while it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apart_since: Option<String>,
+    /// True if the password was derived from the recovery code of an earlier network. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub old_recovery_code: bool,
+    /// Stored folders that are omitted because they are the backups of other networks. Omitted if empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_backups: Vec<String>,
+}
+
+/// The space that a friend has offered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupQuota {
+    /// The quota in bytes.
+    pub size: u64,
+    /// Bytes that count against it, including deleted files that the friend still holds.
+    pub used: u64,
+    /// True if 80 % or more are used.
+    pub nearly_full: bool,
 }
 
 /// Progress of a backup run or check.
@@ -104,6 +134,13 @@ pub struct BackupAccess {
     /// The backup's password if p2p-node generated it; otherwise `null`.
     #[debug(skip)]
     pub password: Option<String>,
+    /// True if a recovery code yields that password.
+    pub recoverable: bool,
+    /// With `recoverable`: the file on this machine that still contains the recovery code. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_file: Option<String>,
+    /// True if `backup add` was given a friend's code.
+    pub at_friend: bool,
     /// True if this command created the repository.
     pub created: bool,
     /// True if the backup is on the same disk as the data directory.
@@ -180,6 +217,9 @@ pub struct BackupPruneReport {
     pub lost: Vec<String>,
     /// Approximate number of bytes freed.
     pub freed_bytes: u64,
+    /// True if the space becomes free only after 30 days, because a friend keeps the backup. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delayed: bool,
     /// True if this was a dry run, so nothing was changed.
     pub dry_run: bool,
 }

@@ -78,8 +78,8 @@ pub struct SiteReport {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
     /// Type of the problem: `away`, `left`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `site`, `backup`,
-    /// `unsaved`, `dropped`, `rewritten`, `device`, `certificate`, `work`, `drill`, `setup` or `test`. More may be
-    /// added.
+    /// `friend`, `unsaved`, `dropped`, `rewritten`, `device`, `certificate`, `work`, `drill`, `setup` or `test`. More
+    /// may be added.
     pub kind: String,
     /// Label of the affected machine. For `copies`, `lost`, `site` and `dropped`, the label of the machine that sends
     /// the alert.

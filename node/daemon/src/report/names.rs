@@ -85,4 +85,7 @@ pub struct RemovedLine {
     pub waits_for: Vec<LabelledPeer>,
     /// Reference to pass to `restore`.
     pub reference: String,
+    /// Where the same content went when it was renamed, or moved to another stored folder. Omitted if it was deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
 }

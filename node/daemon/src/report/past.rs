@@ -65,6 +65,9 @@ pub struct RemovedPathLine {
     pub until: String,
     /// Reference to pass to `get` or `restore`.
     pub reference: String,
+    /// Where the same content went when it was renamed, or moved to another stored folder. Omitted if it was deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
 }
 
 /// Output of `du --json`: one line per stored file or folder. Sizes are for one copy, and data that occurs several

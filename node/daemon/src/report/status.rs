@@ -263,6 +263,9 @@ pub struct MachineReport {
     /// The machine's pins, up to 32, with incomplete ones first.
     #[serde(default)]
     pub pins: Vec<MachinePin>,
+    /// True if another machine has the same label. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_namesake: bool,
 }
 
 impl MachineReport {
@@ -274,7 +277,11 @@ impl MachineReport {
     /// Returns the machine's label, or the last characters of its peer id if it has none.
     pub fn name(&self) -> String {
         let end = self.peer_id.get(self.peer_id.len().saturating_sub(8)..).unwrap_or_default();
-        self.label.clone().unwrap_or_else(|| format!("…{end}"))
+        match &self.label {
+            Some(label) if self.has_namesake => format!("{label} (…{end})"),
+            Some(label) => label.clone(),
+            None => format!("…{end}"),
+        }
     }
 }
 

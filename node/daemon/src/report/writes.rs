@@ -33,7 +33,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
     /// Type of the notice: `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `link_ended`,
-    /// `only_in_backup`, `locked_out` or `token_unsaved`.
+    /// `only_in_backup`, `erasing`, `not_erased`, `locked_out`, `token_unsaved` or `friend`.
     pub kind: String,
     /// Name of the affected stored file or folder, or the machines that were locked out.
     pub name: String,
@@ -52,6 +52,8 @@ impl From<&FsNotice> for NoticeLine {
             FsNotice::OnlyInBackup { .. } => "only_in_backup",
             FsNotice::Rewritten { .. } => "rewritten",
             FsNotice::Dropped { .. } | FsNotice::Forgetting { .. } => "dropped",
+            FsNotice::Erasing { .. } => "erasing",
+            FsNotice::NotErased { .. } => "not_erased",
         };
         let message = match notice {
             FsNotice::Dropped { .. } => {

@@ -1,62 +1,62 @@
-//! Saves and applies the settings that can be changed from the dashboard.
+//! Checks and saves the settings that are changed while the daemon runs.
 
-use std::net::SocketAddr;
+use super::{SETTINGS, Settings, given::SettingSource, save_setting};
+use crate::error::Result;
 
-use super::{AlertUrl, HttpOrigin, ListenSetting, MachineRole, Settings, save_setting};
-use crate::error::{Error, Result};
+/// The settings that choose the network. Their join code may be in a file that no longer exists.
+const NETWORK_KEYS: [&str; 3] = ["join", "join-file", "network"];
 
 /// A new value for one setting. It takes effect when the daemon restarts its node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SettingChange {
-    /// Sets `role`.
-    Role(MachineRole),
-    /// Sets `http`.
-    Http(SocketAddr),
-    /// Sets `https`.
-    Https(bool),
-    /// Sets `outside-address`, or removes it if `None`.
-    OutsideAddress(Option<HttpOrigin>),
-    /// Sets `alert-url`, or removes it if `None`.
-    AlertUrl(Option<AlertUrl>),
-}
-
-/// Writes the changes to the settings file. Writes nothing if a flag or an environment variable overrides any of them.
-/// Performs blocking I/O.
-pub(crate) fn save_changes(changes: &[SettingChange], settings: &Settings) -> Result<()> {
-    let mut lines = Vec::new();
-    for change in changes {
-        let (key, value) = match change {
-            SettingChange::Role(role) => ("role", Some(role.to_string())),
-            SettingChange::Http(address) => ("http", Some(address.to_string())),
-            SettingChange::Https(is_on) => ("https", Some(is_on.to_string())),
-            SettingChange::OutsideAddress(origin) => ("outside-address", origin.as_ref().map(ToString::to_string)),
-            SettingChange::AlertUrl(url) => ("alert-url", url.as_ref().map(|url| url.0.to_string())),
-        };
-        let Some(file) = settings.file_for(key) else {
-            let variable = key.to_uppercase().replace('-', "_");
-            return Err(Error::refused(format!("This setting is fixed by --{key} or P2P_NODE_{variable}"))
-                .hint("start the daemon without that option or variable"));
-        };
-        lines.push((file, key, value));
-    }
-    lines.into_iter().try_for_each(|(file, key, value)| save_setting(file, key, value.as_slice()))
+pub struct SettingChange {
+    /// The setting's key.
+    pub key: &'static str,
+    /// The value as on the command line, or `None` for the default.
+    pub text: Option<String>,
 }
 
 impl SettingChange {
-    /// Applies the change to the settings that the next start will use.
-    pub fn apply(self, settings: &mut Settings) {
-        match self {
-            Self::Role(role) => settings.role = role,
-            Self::Http(address) => {
-                settings.http = Some(ListenSetting::At(address));
-                settings.follow_address();
-            }
-            Self::Https(is_on) => {
-                settings.https = is_on;
-                settings.https_follows_address = false;
-            }
-            Self::OutsideAddress(origin) => settings.outside_address = origin,
-            Self::AlertUrl(url) => settings.alert_url = url,
+    /// Creates a change from typed text. Blank text stands for the default.
+    pub fn new(key: &'static str, typed: impl ToString) -> Self {
+        let text = typed.to_string().trim().to_owned();
+        Self { key, text: (!text.is_empty()).then_some(text) }
+    }
+
+    /// Returns why the value is invalid, or is probably not what the user intended.
+    pub fn problem(&self, settings: &Settings) -> Option<String> {
+        // The data directory remembers the site, so removing the setting would change nothing.
+        if self.key == "site" && self.text.is_none() {
+            return Some("enter a name, such as home".to_owned());
         }
+        let setting = SETTINGS.iter().find(|setting| setting.key == self.key)?;
+        match (setting.set)(&mut settings.clone(), std::slice::from_ref(self.text.as_ref()?)) {
+            Ok(doubts) => doubts.first().map(|doubt| format!("this {doubt}")),
+            Err(why) => Some(why),
+        }
+    }
+}
+
+impl Settings {
+    /// Returns the settings that result from making `changes` in the file.
+    pub(crate) fn changed(&self, changes: &[SettingChange]) -> Result<Self> {
+        let mut sources = self.sources.clone();
+        for SettingChange { key, text } in changes {
+            self.file_for(key)?;
+            match text {
+                Some(text) => sources[0].0.insert(key, (SettingSource::Option, vec![text.clone()])),
+                None => sources[0].0.remove(key),
+            };
+        }
+        for source in &mut sources {
+            source.0.retain(|key, _| !NETWORK_KEYS.contains(key));
+        }
+        Ok(Self { network: self.network.clone(), ..Self::of_sources(&self.data_dir, self.file.clone(), sources)? })
+    }
+
+    /// Writes `changes` to the settings file. Performs blocking I/O.
+    pub(crate) fn save(&self, changes: &[SettingChange]) -> Result<()> {
+        changes
+            .iter()
+            .try_for_each(|change| save_setting(self.file_for(change.key)?, change.key, change.text.as_slice()))
     }
 }

@@ -23,11 +23,12 @@ pub struct Setting<S> {
     pub section: HelpSection,
     /// How many values it takes.
     pub form: ValueForm,
-    pub(super) description: &'static str,
+    /// The help text, which may end with `[default: …]`.
+    pub description: &'static str,
     /// Parses and stores the given texts, and returns warnings about them.
     pub(super) set: fn(&mut S, &[String]) -> Result<Vec<String>, String>,
     /// Returns the value in the option's syntax, or `None` if it is secret or the node chooses it.
-    pub(super) show: fn(&S) -> Option<String>,
+    pub show: fn(&S) -> Option<String>,
 }
 
 impl<S> Setting<S> {

@@ -35,8 +35,9 @@ pub(super) fn invalid_file(path: &std::path::Path, why: &str) -> Error {
         .hint("`p2p-node daemon --help` lists the keys")
 }
 
-/// The unparsed settings from one source, by key. It has no `Debug`, because it may contain a join code.
-#[derive(Clone, Default)]
+/// The unparsed settings from one source, by key. `Debug` hides them, because they may contain a join code.
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("GivenSettings")]
 pub struct GivenSettings(pub(super) BTreeMap<&'static str, (SettingSource, Vec<String>)>);
 
 impl GivenSettings {
@@ -66,7 +67,7 @@ impl GivenSettings {
     }
 
     /// Parses the texts into `settings`. A text that one of the `later` sources overrides is not even checked.
-    pub(super) fn apply(&self, settings: &mut Settings, later: &[&Self]) -> Result<()> {
+    pub(super) fn apply(&self, settings: &mut Settings, later: &[Self]) -> Result<()> {
         for setting in SETTINGS.iter().filter(|setting| later.iter().all(|later| !later.0.contains_key(setting.key))) {
             let Some((source, texts)) = self.0.get(setting.key) else { continue };
             match setting.key {

@@ -3,7 +3,7 @@
 //! A row has the help, the key, the section of the help, the syntax of the value, and the field with its default.
 //! The option, the environment variable, the key in the file and the display all come from that row.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use libp2p::Multiaddr;
 use p2p_node_cluster::maintenance::trash::DEFAULT_TRASH_PERIOD;
@@ -11,7 +11,7 @@ use p2p_node_platform::machine::host_name;
 use p2p_protocol::{Label, admission::Admission, placement::PairPolicy, replication::RepairConfig, site::Site};
 
 use super::{
-    AlertCommand, AlertUrl, DEFAULT_REPLICAS, HttpOrigin, ListenSetting, MachineRole,
+    AlertCommand, AlertUrl, DEFAULT_REPLICAS, GivenSettings, HttpOrigin, ListenSetting, MachineRole,
     declare::{HelpSection, Setting, declare_settings},
     syntax::{self, LogFormat},
 };
@@ -41,15 +41,12 @@ declare_settings! {
         /// Whether unnamed content removed on this machine also goes to the trash. It does not if the user has set only
         /// the grace period, because they then expect the space back after that period.
         pub trash_unnamed: bool = true;
-        /// Whether nothing has decided `https`, so that it is on whenever the dashboard listens beyond the loopback,
-        /// unless the data directory is from before release 0.6.
-        pub https_follows_address: bool = true;
         /// A warning for each setting that is valid but probably not what the user intended.
         pub warnings: Vec<String> = Vec::new();
         /// The settings file, if the settings were loaded from one.
         pub file: Option<PathBuf> = None;
-        /// The keys that an option or a variable sets, so that changing them in the file has no effect.
-        pub overridden: BTreeSet<&'static str> = BTreeSet::new();
+        /// What the file, the environment and the options give, in this order.
+        pub sources: [GivenSettings; 3] = Default::default();
     }
 
     own_fields {

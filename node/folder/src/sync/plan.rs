@@ -40,6 +40,8 @@ pub struct VanishedFiles {
     pub count: u64,
     /// The directories that contained the files, or the first few of them, as text for the user.
     pub places: String,
+    /// In a one-way folder, the topmost entries that are kept until the user decides.
+    pub paths: std::sync::Arc<[Vec<String>]>,
 }
 
 /// Why a scan did not find an entry that was there before.
@@ -143,7 +145,7 @@ impl<E> LocalLosses<E> {
         let mut all: Vec<_> = self.places.values().collect();
         all.sort_by_key(|(count, _)| Reverse(*count));
         let places = first_few(all.iter().map(|(_, path)| path.join("/")), MAX_NAMED);
-        VanishedFiles { count: self.vanished, places }
+        VanishedFiles { count: self.vanished, places, paths: [].into() }
     }
 
     pub(super) fn handling(&self, facts: GuardFacts) -> LossHandling {

@@ -321,6 +321,7 @@ fn rm_restore_and_history() {
         current: false,
         changes: None,
         path: None,
+        moved_to: None,
         change: None,
         snapshot: false,
         name: "n".into(),

@@ -39,6 +39,7 @@ impl DavCall {
         if name.trim() != name {
             return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
         }
+        p2p_node_vfs::Fs::check_drive_name(name)?;
         Ok(self.fs().valid_name(name)?)
     }
 

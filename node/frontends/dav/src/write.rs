@@ -360,7 +360,7 @@ impl DavCall {
                 fs.rename(&tree, &self.exact_name(target)?).await?;
                 return Ok(false);
             }
-            fs.check_silent_move(&tree, target)?;
+            fs.check_silent_move(&tree)?;
         }
         let logs = fs.view(source).await?.logs_of(from).await?;
         let is_shallow = is_folder && !moves && self.header("depth") == Some("0");

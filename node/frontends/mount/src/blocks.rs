@@ -1,5 +1,6 @@
 //! Reads files from the daemon in cached blocks, with read-ahead for sequential readers.
 
+use std::sync::Weak;
 use std::{
     collections::VecDeque,
     ops::Range,
@@ -17,12 +18,18 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{DaemonLink, MountFaultKind, Result, wire::MountRequest};
 
-/// A block is the size of a leaf chunk, because a leaf is always fetched whole.
+/// A block is the size of a leaf chunk, because another machine always sends a whole leaf.
 const BLOCK_BYTES: u64 = LEAF_BYTES;
 /// Maximum number of cached blocks across all files. The least recently used blocks are evicted first.
 const MAX_BLOCKS: usize = 48;
 /// Maximum number of blocks read ahead for one reader. This sustains 100 MB/s at a round-trip time of 80 ms.
 const MAX_AHEAD: u64 = 8;
+
+/// A read of up to this size is passed to the daemon as it is, unless it continues a recent one. The kernel's
+/// read-ahead makes the requests of a sequential reader larger.
+const SMALL_READ_BYTES: u64 = 32 << 10;
+/// Number of small reads whose blocks are remembered.
+const SMALL_READS: usize = 16;
 
 /// The shared fetch of one block. Dropping the last clone cancels it.
 type BlockFetch = Shared<BoxFuture<'static, Result<Bytes>>>;
@@ -41,15 +48,25 @@ struct FileBlock {
 pub(crate) struct BlockReader {
     link: Arc<DaemonLink>,
     blocks: Mutex<VecDeque<FileBlock>>,
+    /// The files and blocks of the latest small reads, newest first.
+    small_reads: Mutex<VecDeque<(Weak<FileToken>, u64)>>,
 }
 
 impl BlockReader {
     pub(crate) fn new(link: Arc<DaemonLink>) -> Self {
-        Self { link, blocks: Mutex::default() }
+        Self { link, blocks: Mutex::default(), small_reads: Mutex::default() }
     }
 
     /// Returns a `range` that lies within the file, in pieces. Cancel-safe.
     pub(crate) async fn read(&self, file: &Arc<FileToken>, mut range: Range<u64>) -> Result<Vec<Bytes>> {
+        if self.is_isolated(file, &range) {
+            let bytes = self.link.call_raw(MountRequest::Read(FileToken::clone(file), range.clone())).await?;
+            return if bytes.len() as u64 == range.end - range.start {
+                Ok(vec![bytes])
+            } else {
+                Err(MountFaultKind::Io.into())
+            };
+        }
         let mut pieces = Vec::new();
         while !range.is_empty() {
             let start = range.start % BLOCK_BYTES;
@@ -59,6 +76,26 @@ impl BlockReader {
             range.start += end - start;
         }
         Ok(pieces)
+    }
+
+    /// Returns whether `range` is a small read that is unlikely to be followed by others in its block.
+    fn is_isolated(&self, file: &Arc<FileToken>, range: &Range<u64>) -> bool {
+        let index = range.start / BLOCK_BYTES;
+        let is_near =
+            |block: &FileBlock| Arc::ptr_eq(&block.file, file) && (block.index == index || block.index + 1 == index);
+        if range.is_empty()
+            || range.start == 0
+            || range.end - range.start > SMALL_READ_BYTES
+            || lock(&self.blocks).iter().any(is_near)
+        {
+            return false;
+        }
+        let mut recent = lock(&self.small_reads);
+        // Random reads of a large file meet in one block now and then, but seldom three times in a row.
+        let repeats = recent.iter().filter(|(other, at)| *at == index && other.as_ptr() == Arc::as_ptr(file)).count();
+        recent.push_front((Arc::downgrade(file), index));
+        recent.truncate(SMALL_READS);
+        repeats < 2
     }
 
     /// Drops the blocks of a file, and ends its read-ahead.

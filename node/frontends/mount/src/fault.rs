@@ -80,6 +80,7 @@ impl From<FsError> for MountFault {
             FsError::BadPath { path, .. } if path.trim() == path => MountFaultKind::NameTooLong,
             FsError::BadPath { .. } | FsError::BadName { .. } | FsError::IntoItself(_) => MountFaultKind::Invalid,
             FsError::AtTop
+            | FsError::DesktopTrash
             | FsError::NoKey(_)
             | FsError::MovesTwoWay(_)
             | FsError::MovesConflict(_)

@@ -13,9 +13,10 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, Notifier, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, Mode, Notifier, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    TimeOrNow, WriteFlags,
 };
 use futures::FutureExt as _;
 use p2p_node_platform::FileTime;
@@ -69,6 +70,10 @@ fn system_time((seconds, nanoseconds): FileTime) -> SystemTime {
     let whole = Duration::from_secs(seconds.unsigned_abs());
     let time = if seconds < 0 { UNIX_EPOCH.checked_sub(whole) } else { UNIX_EPOCH.checked_add(whole) };
     time.and_then(|time| time.checked_add(Duration::from_nanos(nanoseconds.into()))).unwrap_or(UNIX_EPOCH)
+}
+
+fn permissions(mode: Mode) -> u32 {
+    u32::from(mode.bits()) & PERMISSION_BITS
 }
 
 fn file_time(time: TimeOrNow) -> FileTime {
@@ -241,34 +246,16 @@ impl Filesystem for FuseAdapter {
         self.answer(async move |of| of.reply_attributes(reply, interruptible(thread, of.tree.status(inode.0)).await));
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        inode: INodeNo,
-        mode: Option<u32>,
-        user: Option<u32>,
-        group: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        _: bool,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, inode: INodeNo, asked: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
         let owner = self.context.owner;
-        if (user.unwrap_or(owner.0), group.unwrap_or(owner.1)) != owner {
+        if (asked.uid.unwrap_or(owner.0), asked.gid.unwrap_or(owner.1)) != owner {
             return reply.error(Errno::EPERM);
         }
         let changes = AttributeChanges {
-            mode: mode.map(|mode| mode & PERMISSION_BITS),
-            size,
-            accessed: accessed.map(file_time),
-            modified: modified.map(file_time),
+            mode: asked.mode.map(permissions),
+            size: asked.size,
+            accessed: asked.atime.map(file_time),
+            modified: asked.mtime.map(file_time),
         };
         self.answer(async move |of| of.reply_attributes(reply, of.tree.set_attributes(inode.0, changes).await));
     }
@@ -283,19 +270,21 @@ impl Filesystem for FuseAdapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        if mode & libc::S_IFMT != libc::S_IFREG {
+        if kind != FileType::RegularFile {
             return reply.error(Errno::EPERM);
         }
         let name = text(name);
         self.answer(async move |of| {
             let made = async {
-                let status = of.tree.create_file(parent.0, &name?, mode & PERMISSION_BITS).await?;
+                let status = of.tree.create_file(parent.0, &name?, permissions(mode)).await?;
                 of.tree.close_file(status.id, true).await.inspect_err(|_| of.tree.forget(status.id, 1))?;
                 Ok(status)
             };
@@ -303,15 +292,34 @@ impl Filesystem for FuseAdapter {
         });
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let name = text(name);
         self.answer(async move |of| {
-            let made = async { of.tree.make_directory(parent.0, &name?, mode & PERMISSION_BITS).await };
+            let made = async { of.tree.make_directory(parent.0, &name?, permissions(mode)).await };
             of.reply_entry(reply, made.await);
         });
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let name = text(name);
         let target = target.as_os_str().as_encoded_bytes().to_vec();
         self.answer(async move |of| {
@@ -376,16 +384,17 @@ impl Filesystem for FuseAdapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: i32,
+        mode: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let name = text(name);
         self.answer(async move |of| {
-            let made = async { of.tree.create_file(parent.0, &name?, mode & PERMISSION_BITS).await };
+            let made = async { of.tree.create_file(parent.0, &name?, permissions(mode)).await };
             match made.await {
                 Ok(status) => {
                     let attributes = of.attributes(&status, status.id);
@@ -475,7 +484,7 @@ impl Filesystem for FuseAdapter {
                 let found = of.attributes(&status, status.id);
                 let (attributes, entry) = lifetimes(&status);
                 next += 1;
-                !reply.add_with_ttls(found.ino, next, name, &attributes, &entry, &found, Generation(0))
+                !reply.add_with_ttls(next, name, &attributes, &entry, &found, Generation(0))
             };
             match interruptible(thread, of.tree.read_directory(inode.0, handle.0, offset as usize, &mut add)).await {
                 Ok(()) => reply.ok(),

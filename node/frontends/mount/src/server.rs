@@ -1,5 +1,6 @@
 //! The daemon's side of a mount's connections, which executes the mount's requests.
 
+use std::time::Duration;
 use std::{
     io,
     ops::Range,
@@ -25,6 +26,8 @@ use crate::{
 
 /// Maximum length of one read, several times what a mount requests.
 const MAX_READ_BYTES: u64 = 4 << 20;
+/// Time limit for a listing that no program has asked for. A `stat` waits for it, and peers may be silent.
+const SHORT_LISTING_TIME: Duration = Duration::from_millis(300);
 
 /// Serves the mounts of a node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -98,6 +101,9 @@ async fn answer(node: &LocalNode, drive: &Drive, request: MountRequest) -> Resul
         MountRequest::LookupToWrite(at) => encode(&drive.lookup_to_write(&at).await?),
         MountRequest::Revision(at) => encode(&drive.revision(&at).await?),
         MountRequest::List(at) => encode(&drive.list(&at).await?),
+        MountRequest::ListIfShort(at, max_entries) => {
+            encode(&timeout(SHORT_LISTING_TIME, drive.list_if_short(&at, max_entries)).await.unwrap_or(Ok(None))?)
+        }
         MountRequest::VersionTimes(name) => encode(&drive.version_times(&name).await?),
         MountRequest::Stage(at, draft) => encode(&drive.stage(&at, &draft).await?),
         MountRequest::Save(at, draft) => encode(&drive.save(&at, &draft).await?),

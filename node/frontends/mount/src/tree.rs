@@ -26,7 +26,7 @@ pub use self::{
 };
 use self::{
     files::{MountedFile, RefusedOpen},
-    listings::MountedListing,
+    listings::{MountedListing, QuestionCount},
     turns::TurnClaim,
 };
 use crate::{
@@ -56,6 +56,8 @@ struct MountState {
     directories: HashMap<u64, Arc<MountedListing>>,
     /// Cached directory listings, newest first.
     listings: VecDeque<Arc<MountedListing>>,
+    /// The directories whose entries were last looked up one by one, newest first.
+    questions: VecDeque<QuestionCount>,
     /// A counter that is incremented whenever a cached listing may have become outdated.
     changes: u64,
     turns: Vec<Arc<TurnClaim>>,

@@ -46,6 +46,7 @@ pub(crate) enum MountRequest {
     LookupToWrite(DrivePath),
     Revision(DrivePath),
     List(DrivePath),
+    ListIfShort(DrivePath, usize),
     VersionTimes(String),
     /// The response is the file's raw bytes, without postcard encoding.
     Read(FileToken, Range<u64>),

@@ -20,7 +20,7 @@ use p2p_node_api::{
 };
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_vfs::{
-    Author, Durability, Fs, FsEntry, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG,
+    Author, BACKUP_MARK, Durability, Fs, FsEntry, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG,
     REPOSITORY_FOLDERS as FOLDERS, View, is_restic_id, tree::TreePath,
 };
 use p2p_protocol::catalogue::ContentKind;
@@ -171,6 +171,11 @@ impl ResticCall<'_> {
         file_response(&self.server.api, &file, &self.request.method, range).await
     }
 
+    /// Returns whether the client is a p2p-node that writes its backup.
+    fn is_from_node(&self) -> bool {
+        header_text(&self.request.headers, "user-agent").is_some_and(|agent| agent.starts_with("p2p-node/"))
+    }
+
     async fn save(&self, path: &[String]) -> HttpResult<()> {
         if path[0] == LOCKS {
             // Fail if the repository does not exist, so that no lock is created for it.
@@ -191,6 +196,11 @@ impl ResticCall<'_> {
                 Some(_) => return Err(failure(StatusCode::FORBIDDEN, "the repository already exists")),
                 None => transaction.expect(path, If::Absent),
             }
+        }
+        let mark = [BACKUP_MARK.to_owned()];
+        if self.is_from_node() && self.lookup(&mark).await?.is_none() {
+            let empty = transaction.stage(&mark, Box::new(std::io::Cursor::new([])), None).await?;
+            transaction.put_file(&mark, empty);
         }
         transaction.mkdir(&path[..path.len() - 1], true);
         transaction.put_file(path, file);

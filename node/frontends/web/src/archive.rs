@@ -1,34 +1,92 @@
 //! Streams a file or directory as a tar archive, without storing it.
 
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
+use bytes::BytesMut;
+use futures::TryStreamExt as _;
+use futures::{StreamExt as _, stream};
 use p2p_node_api::{commands::ResponseStream, encoding::ContentPiece, routes::ApiState};
 use p2p_node_content::{
     attributes::{AttributeNode, AttributePlace},
     inspect::ResolvedNode,
 };
+use p2p_node_content::{
+    inspect::ReadError,
+    walk::entries::{EntryVisit, FileContent, VisitedEntry, WalkTop},
+};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
 };
+use p2p_node_vfs::FetchJob;
 use p2p_node_vfs::Fs;
 use p2p_protocol::dag::DagNode;
+use p2p_protocol::dag::{DirectoryEntry, FileMetadata};
 use tar::{EntryType, Header};
 use tokio::sync::mpsc;
 
 /// Archive pieces buffered for a slow client.
 const QUEUE_CAPACITY: usize = 4;
+/// Headers and small files are joined into pieces of this size, because each piece costs a write to the socket.
+const PIECE_BYTES: usize = 64 << 10;
 /// Tar block size in bytes. Entries are aligned to it.
 const BLOCK: u64 = 512;
 /// Length of the end marker: two zero blocks.
 const END_BYTES: usize = 2 * BLOCK as usize;
-/// Maximum directory nesting. It exceeds any real tree and bounds stack use.
+/// Maximum directory nesting. It exceeds any real tree.
 const MAX_DEPTH: usize = 256;
+
+/// A file, directory or symbolic link of an archive.
+struct TarEntry {
+    source: FetchJob,
+    kind: EntryType,
+    metadata: FileMetadata,
+    /// The target of a symbolic link.
+    target: Bytes,
+    attributes: AttributeNode,
+}
+
+impl TarEntry {
+    /// Describes the entry with this `root`, which is `None` for a raw leaf. `place` locates its attributes.
+    async fn read(source: FetchJob, root: Option<&ResolvedNode>, place: Option<AttributePlace>) -> Self {
+        let attributes = match place {
+            Some(place) => place.read(&source, "").await.unwrap_or_else(|_| AttributeNode::unknown()),
+            None => AttributeNode::default(),
+        };
+        let node = root.map(ResolvedNode::node);
+        let (kind, target) = match node {
+            Some(DagNode::Symlink { target, .. }) => (EntryType::Symlink, target.clone()),
+            Some(DagNode::Directory { .. } | DagNode::Shard { .. }) => (EntryType::Directory, Bytes::new()),
+            _ => (EntryType::Regular, Bytes::new()),
+        };
+        Self { source, kind, metadata: node.map(DagNode::metadata).unwrap_or_default(), target, attributes }
+    }
+
+    fn header(&self, path: &str, size: u64) -> Bytes {
+        let is_directory = self.kind == EntryType::Directory;
+        let recorded = self.attributes.own.mode.map(|mode| if is_directory { mode | 0o700 } else { mode });
+        let mut header = Header::new_gnu();
+        header.set_mode(self.metadata.mode.or(recorded).unwrap_or(if is_directory { 0o755 } else { 0o644 }) & 0o777);
+        header.set_mtime(self.metadata.mtime.and_then(|(seconds, _)| u64::try_from(seconds).ok()).unwrap_or(0));
+        header.set_size(size);
+        header.set_entry_type(self.kind);
+        let path = if is_directory { &format!("{path}/") } else { path };
+        header_bytes(header, path, &self.target)
+    }
+}
+
+impl VisitedEntry for TarEntry {
+    type Error = ReadError;
+
+    async fn child(&self, link: &DirectoryEntry, root: Option<&ResolvedNode>) -> Result<Self, ReadError> {
+        Ok(Self::read(self.source.clone(), root, Some(self.attributes.child(&link.name))).await)
+    }
+}
 
 /// Writes tar entries to a response channel.
 struct TarStreamer {
     fs: Fs,
     pieces: mpsc::Sender<Result<ContentPiece>>,
+    unsent: BytesMut,
 }
 
 /// Streams `found` as an archive whose top-level entry is `name`.
@@ -39,7 +97,7 @@ pub(super) fn tar(
     name: String,
 ) -> ResponseStream<ContentPiece> {
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let streamer = TarStreamer { fs: api.node.fs().clone(), pieces };
+    let mut streamer = TarStreamer { fs: api.node.fs().clone(), pieces, unsent: BytesMut::new() };
     drop(api.node.tasks().task(async move {
         if let Err(error) = streamer.run(found, reference, name).await {
             let _gone = streamer.pieces.send(Err(error)).await;
@@ -49,71 +107,58 @@ pub(super) fn tar(
 }
 
 impl TarStreamer {
+    async fn write(&mut self, bytes: Bytes) -> Result<()> {
+        if bytes.len() >= PIECE_BYTES {
+            self.flush().await?;
+            return self.send(bytes).await;
+        }
+        self.unsent.extend_from_slice(&bytes);
+        if self.unsent.len() >= PIECE_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        let unsent = std::mem::take(&mut self.unsent);
+        if unsent.is_empty() { Ok(()) } else { self.send(unsent.freeze()).await }
+    }
+
     async fn send(&self, bytes: Bytes) -> Result<()> {
         self.pieces.send(Ok(ContentPiece(bytes))).await.map_err(|_| Error::failed("the client disconnected"))
     }
 
-    async fn run(&self, found: ResolvedNode, reference: String, name: String) -> Result<()> {
+    async fn run(&mut self, found: ResolvedNode, reference: String, name: String) -> Result<()> {
         let mut place = None;
         if let Some(root) = found.attributes {
             let located = AttributePlace::find(&found.source, root, &found.path, &reference).await;
             place = Some(located.unwrap_or(AttributePlace::UNKNOWN));
         }
-        self.append_entry(found, place, reference, name, 0).await?;
-        self.send(Bytes::from_static(&[0; END_BYTES])).await
-    }
-
-    /// Appends an entry at `path`, recursively. `place` locates its attributes.
-    fn append_entry(
-        &self,
-        found: ResolvedNode,
-        place: Option<AttributePlace>,
-        reference: String,
-        path: String,
-        depth: usize,
-    ) -> BoxFuture<'_, Result<()>> {
-        async move {
+        let entry = TarEntry::read(found.source.clone(), Some(&found), place).await;
+        let link = DirectoryEntry { name, cid: *found.chunk.cid(), tsize: found.total_bytes() };
+        let mut visits = self.fs.walker().entries(vec![WalkTop { entry, link, source: found.source }]);
+        let mut names = Vec::new();
+        while let Some(EntryVisit { depth, name, entry, content }) = visits.try_next().await? {
+            names.truncate(depth);
+            names.push(name);
+            let path = names.join("/");
             if depth > MAX_DEPTH {
                 return Err(Error::refused(format!("{reference} is over {MAX_DEPTH} folders deep")));
             }
             if path.split('/').any(|name| matches!(name, "" | "..")) {
                 return Err(Error::failed(format!("{reference} cannot be put into an archive under the name {path}")));
             }
-            let (metadata, size) = (found.node().metadata(), found.node().file_size());
-            let attributes = match place {
-                Some(place) => place.read(&found.source, &reference).await.unwrap_or_else(|_| AttributeNode::unknown()),
-                None => AttributeNode::default(),
-            };
-            let mut header = Header::new_gnu();
-            let directory = found.node().is_directory();
-            let mode = metadata.mode.or(attributes.own.mode.map(|mode| if directory { mode | 0o700 } else { mode }));
-            header.set_mode(mode.unwrap_or(if directory { 0o755 } else { 0o644 }) & 0o777);
-            header.set_mtime(metadata.mtime.and_then(|(seconds, _)| u64::try_from(seconds).ok()).unwrap_or(0));
-            header.set_size(size.unwrap_or(0));
-            if let DagNode::Symlink { target, .. } = found.node() {
-                header.set_entry_type(EntryType::Symlink);
-                return self.send(header_bytes(header, &path, target)).await;
+            let size = content.as_ref().map_or(0, FileContent::size);
+            self.write(entry?.header(&path, size)).await?;
+            // The response begins with the first piece.
+            if depth == 0 {
+                self.flush().await?;
             }
-            header.set_entry_type(if directory { EntryType::Directory } else { EntryType::Regular });
-            let named = if directory { format!("{path}/") } else { path.clone() };
-            self.send(header_bytes(header, &named, b"")).await?;
-            if let Some(size) = size {
-                let mut bytes = self.fs.read(found, &reference, 0, None)?;
-                while let Some(piece) = bytes.next().await {
-                    self.send(piece?).await?;
-                }
-                let rest = size.next_multiple_of(BLOCK) - size;
-                return self.send(Bytes::from(vec![0; rest as usize])).await;
+            let Some(mut pieces) = content.map(FileContent::into_stream) else { continue };
+            while let Some(piece) = pieces.try_next().await? {
+                self.write(piece).await?;
             }
-            for entry in self.fs.entries(&found, &reference).await? {
-                let (reference, path) = (format!("{reference}/{}", entry.name), format!("{path}/{}", entry.name));
-                let place = Some(attributes.child(&entry.name));
-                let inside = self.fs.child(&found, entry, &reference).await?;
-                self.append_entry(inside, place, reference, path, depth + 1).await?;
-            }
-            Ok(())
+            self.write(vec![0; (size.next_multiple_of(BLOCK) - size) as usize].into()).await?;
         }
-        .boxed()
+        self.write(Bytes::from_static(&[0; END_BYTES])).await?;
+        self.flush().await
     }
 }
 

@@ -55,6 +55,7 @@ pub(super) fn routes(api: ApiState<LocalNode>, jobs: UploadJobs) -> Router {
 struct LiveSnapshot {
     status: StatusReport,
     remedies: Vec<AdviceLine>,
+    needs_join_code: bool,
     peers: Vec<PeerLine>,
     /// The storing peers, including this node, with their keyspace position and share, both from 0 to 1.
     ring: Vec<KeyspaceShare>,
@@ -120,19 +121,25 @@ async fn take_snapshot(
     jobs: &UploadJobs,
     ring: &mut KeyspaceShareCache,
 ) -> Result<LiveSnapshot> {
-    let JudgedStatus { mut status, for_devices, overview_for_devices, findings } =
+    let JudgedStatus { mut status, for_devices, overview_for_devices, findings, current_alerts, needs_join_code } =
         Box::pin(api.node.status().judged_report()).await;
     if visitor.login.is_some() {
         status.safety = Some(for_devices);
         status.overview = Some(overview_for_devices);
     }
-    let advice = status.safety.as_ref().map_or(&[][..], |safety| &safety.advice);
+    status.alerts = current_alerts;
+    // Without the current code, this machine sees all others as offline, and its advice about them is wrong.
+    let advice = match &status.safety {
+        Some(safety) if !needs_join_code => &safety.advice[..],
+        _ => &[],
+    };
     let remedies = advice_lines(advice, &findings, &api.node, visitor.credential);
     let peers = collect_results(api, PeersRequest {}).await?;
     Ok(LiveSnapshot {
         ring: ring.get(api.node.status().storing_peers(), status.replication.factor),
         status,
         remedies,
+        needs_join_code,
         peers,
         uploads: jobs.progress(),
         questions: jobs.questions(),

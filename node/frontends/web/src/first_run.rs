@@ -1,5 +1,5 @@
 //! Routes for the dashboard's setup questions on a [new machine](p2p_node_daemon::first_run). The questions about the
-//! role and the folders use the ordinary routes.
+//! role and the folders use the ordinary routes. A machine that was locked out joins again here too.
 
 use std::{
     fs,
@@ -15,6 +15,7 @@ use axum::{
 use p2p_node_daemon::{
     error::{Error, Result},
     first_run::FirstRun,
+    first_run::pasted_network,
     node::LocalNode,
 };
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,7 @@ pub(crate) fn routes(node: LocalNode) -> Router {
         .route("/api/v1/first-run/join", post(join))
         .route("/api/v1/first-run/finish", post(finish))
         .route("/api/v1/first-run/size", get(size))
+        .route("/api/v1/network/rejoin", post(rejoin))
         .with_state(node)
 }
 
@@ -70,6 +72,11 @@ async fn describe(State(node): State<LocalNode>) -> JsonAnswer {
 async fn join(State(node): State<LocalNode>, sent: SentJson<OtherCode>) -> JsonAnswer {
     open(&node)?.join_instead(&json(sent)?.code)?;
     Ok(lines([serde_json::json!({})]))
+}
+
+async fn rejoin(State(node): State<LocalNode>, sent: SentJson<OtherCode>) -> JsonAnswer {
+    let identity = node.rejoin(pasted_network(&json(sent)?.code)?).await?;
+    Ok(lines([serde_json::json!({ "peer_id": identity.to_string(), "has_old_setting": node.is_network_set() })]))
 }
 
 async fn finish(State(node): State<LocalNode>, sent: SentJson<LastAnswer>) -> JsonAnswer {

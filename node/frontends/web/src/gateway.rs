@@ -226,6 +226,8 @@ impl Gateway {
             _ if decrypts => "no-store",
             (true, true) => "public, max-age=29030400, immutable",
             (true, false) => "private, max-age=29030400, immutable",
+            // A browser that has cached a range of a file asks for no more than that when the file has grown.
+            (false, _) if response.status() == StatusCode::PARTIAL_CONTENT => "no-store",
             (false, _) => "no-cache",
         };
         if response.status().is_success() || response.status() == StatusCode::NOT_MODIFIED {
@@ -354,7 +356,10 @@ impl Gateway {
             headers.remove(header::CONTENT_TYPE);
             // Without a content type the browser sniffs the content, which suits unnamed files.
             let guess = mime_guess::from_path(&name).first_raw();
-            let text = guess.filter(|kind| kind.starts_with("text/")).map(|kind| format!("{kind}; charset=utf-8"));
+            // These formats declare their own encoding, which a header would override.
+            let is_plain =
+                |kind: &&str| kind.starts_with("text/") && !matches!(*kind, "text/html" | "text/css" | "text/xml");
+            let text = guess.filter(is_plain).map(|kind| format!("{kind}; charset=utf-8"));
             let kind = text.or(guess.map(str::to_owned)).and_then(|kind| HeaderValue::try_from(kind).ok());
             headers.extend(kind.map(|kind| (header::CONTENT_TYPE, kind)));
         }

@@ -415,10 +415,9 @@ fn accepted_credentials(request: &Request) -> &'static [Credential] {
 fn refusal(accepted: &[Credential]) -> Response {
     match accepted {
         [] => (StatusCode::NOT_FOUND, "not found\n").into_response(),
-        [Credential::LocalToken] => error_response(
-            &Error::refused("Synced folders can only be managed on the machine itself")
-                .hint("use `p2p-node sync` there"),
-        ),
+        [Credential::LocalToken] => {
+            error_response(&Error::refused("This can only be done on the machine itself").hint("open p2p-node there"))
+        }
         [Credential::GroupToken, Credential::LocalToken] => {
             error_response(&Error::refused("Settings can only be changed in a browser on the machine itself"))
         }

@@ -8,6 +8,7 @@
 
 mod answer;
 mod archive;
+mod backups;
 mod browse;
 mod cookie;
 mod copy;
@@ -149,6 +150,7 @@ pub fn router(
         .merge(qr_code::routes(api.clone()))
         .merge(session::routes(api.clone()))
         .merge(folders::routes(api.clone()))
+        .merge(backups::routes(api.clone()))
         .merge(browse::routes(api.node.clone()))
         .merge(photos::routes(api.node.clone()))
         .merge(thumbnails::routes(api.node.clone()))

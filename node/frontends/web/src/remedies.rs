@@ -35,6 +35,10 @@ pub(crate) struct AdviceLine {
 enum AdviceWay {
     Button(RemedyButton),
     AddMachine,
+    /// The page shows what another machine has asked to erase from this folder, and lets the owner agree.
+    Erase {
+        name: String,
+    },
     /// The advice has no command, such as "bring nas back online".
     ByHand,
     /// The remedy needs the owner's rights.
@@ -65,6 +69,8 @@ struct RemedyButton {
     outcome: Option<String>,
     needs_recovery_code: bool,
     is_dismissal: bool,
+    /// Whether the remedy logs every browser out.
+    logs_out: bool,
 }
 
 #[derive(Deserialize)]
@@ -89,6 +95,9 @@ fn steps(remedy: &Remedy, node: &LocalNode, credential: Credential) -> Result<Ve
             }
             RunOn::Described(machine) => return Err(instead(AdviceWay::OtherMachine { machine: (*machine).into() })),
             RunOn::Machine(_) | RunOn::Any => {}
+        }
+        if let ("erase --confirm {}", [name]) = (command.pattern, &command.values[..]) {
+            return Err(instead(AdviceWay::Erase { name: name.clone() }));
         }
         let step = RemedyStep::of(command, node).ok_or_else(|| instead(AdviceWay::Terminal))?;
         if !step.credentials.contains(&credential) {
@@ -125,6 +134,7 @@ fn button(finding: &Finding, remedy: &Remedy, steps: &[RemedyStep]) -> RemedyBut
         effect: steps.iter().find_map(|step| step.effect),
         outcome: steps.last().and_then(|step| step.outcome.clone()),
         needs_recovery_code: steps.iter().any(|step| step.needs_recovery_code),
+        logs_out: steps.iter().any(|step| step.effect == Some(step::LOCK_OUT_EFFECT)),
         is_dismissal: matches!(&remedy.acts[..], [Act::Run(command)] if command.pattern == "status --dismiss"),
     }
 }
@@ -181,12 +191,15 @@ async fn press(
         steps(remedy, &api.node, visitor.credential).map_err(|_| Error::refused("This login cannot do that here"))?;
     // Run the steps in a separate task, so that closing the browser tab does not leave the remedy half done.
     let running = api.node.tasks().clone().task(async move {
-        let mut warnings = Vec::new();
+        let mut results = Vec::new();
         for step in steps {
-            warnings.extend(step.run(api.clone(), recovery.clone()).await?);
+            results.extend(step.run(api.clone(), recovery.clone()).await?);
         }
-        Ok::<_, Error>(warnings)
+        Ok::<_, Error>(results)
     });
-    let warnings = running.await.ok().flatten().ok_or_else(|| Error::failed("The daemon is stopping"))??;
-    Ok(lines([serde_json::json!({ "warnings": warnings })]))
+    let results = running.await.ok().flatten().ok_or_else(|| Error::failed("The daemon is stopping"))??;
+    let texts =
+        results.iter().flat_map(|line| line["warnings"].as_array().into_iter().flatten().chain([&line["short"]]));
+    let warnings = Vec::from_iter(texts.filter_map(|text| text.as_str()));
+    Ok(lines([serde_json::json!({ "warnings": warnings, "results": results })]))
 }

@@ -162,13 +162,18 @@ const GRANTS: &[Grant] = &[
     Grant {
         to: OWNERS,
         routes: &[
+            "/api/v1/backup-run",
             "/api/v1/connect",
             "/api/v1/copies",
             "/api/v1/dismiss",
             "/api/v1/drain",
             "/api/v1/drop-preview",
+            "/api/v1/erase",
+            "/api/v1/erase-preview",
+            "/api/v1/erasures",
             "/api/v1/forget",
             "/api/v1/forget-preview",
+            "/api/v1/friend",
             "/api/v1/gc",
             "/api/v1/log",
             "/api/v1/login-code",
@@ -183,6 +188,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/role",
             "/api/v1/set-aside",
             "/api/v1/settings",
+            "/api/v1/settings-form",
             "/api/v1/unpin",
             "/api/v1/verify",
             "/join.svg",
@@ -196,6 +202,11 @@ const GRANTS: &[Grant] = &[
         to: &[LocalToken],
         routes: &["/api/v1/folder-pause", "/api/v1/folder-start", "/api/v1/folder-stop", "/api/v1/local-folders"],
     },
+    // These routes write to the machine's disks, or let another household connect.
+    Grant {
+        to: &[LocalToken],
+        routes: &["/api/v1/backup-add", "/api/v1/backup-rm", "/api/v1/friend-add", "/api/v1/friend-rm"],
+    },
     // These routes choose the machine's network, and show its recovery code.
     Grant {
         to: &[LocalToken],
@@ -205,6 +216,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/first-run/finish",
             "/api/v1/first-run/join",
             "/api/v1/first-run/size",
+            "/api/v1/network/rejoin",
         ],
     },
 ];
@@ -215,5 +227,19 @@ pub fn credentials_for(route: &str) -> &'static [Credential] {
         Some(grant) => grant.to,
         None if page::is_file(route) => BROWSERS,
         None => &[],
+    }
+}
+
+/// Returns the credentials that may change a setting in the form. The list is empty for the settings that name a
+/// program, a file or a listener, which could keep the daemon from starting or give its rights to someone else.
+pub fn credentials_for_setting(key: &str) -> &'static [Credential] {
+    match key {
+        // A machine without a screen needs these, and they neither delete nor reveal anything.
+        "label" | "site" | "role" | "capacity" | "upload-rate" | "download-rate" | "desktop-alerts" => OWNERS,
+        "alert-url" | "outside-address" => credentials_for("/api/v1/setting"),
+        "append-only" | "archive" | "audit-interval" | "heartbeat-url" | "keep-going" | "no-mdns" | "relay"
+        | "repair-delay" | "repair-rate" | "replicas" | "scrub-period" | "share-origin" | "trash-period"
+        | "trust-site" => &[LocalToken],
+        _ => &[],
     }
 }

@@ -124,7 +124,7 @@ impl ShareServer {
         match found.entry.kind {
             ContentKind::Directory if downloads => {
                 let entries = vec![found.clone()];
-                if !zip::is_within_limits(&entries).await? {
+                if !zip::is_within_limits(self.api.node.fs(), &entries).await? {
                     return Ok(pages::too_large(&zip::beyond_limits().message));
                 }
                 Ok(zip::respond(&self.api, &found.entry.name, entries).await)

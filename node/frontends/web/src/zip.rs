@@ -3,6 +3,14 @@
 //! Nothing is compressed, because photos and videos would not shrink. A browser only saves a download from a `GET`, and
 //! a selection of files does not fit in a URL, so the page first sends the selection with `POST`.
 
+use futures::stream::BoxStream;
+use p2p_node_content::{
+    inspect::ResolvedNode,
+    walk::entries::{EntryVisit, FileContent, VisitedEntry},
+};
+use p2p_node_util::blocking::BlockingError;
+use p2p_node_vfs::FsError;
+use p2p_protocol::dag::DirectoryEntry;
 use std::{
     collections::{HashSet, VecDeque},
     io::{self, Write},
@@ -17,7 +25,7 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_api::{
     encoding::ContentPiece,
     http::{commands::stream_response, content::attachment},
@@ -31,7 +39,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_util::lock;
 use p2p_node_vfs::{Fs, ViewedEntry, tree::numbered_name};
-use p2p_protocol::{Codec, catalogue::ContentKind};
+use p2p_protocol::catalogue::ContentKind;
 use rawzip::{Header, ZipArchiveWriter, extra_fields::ExtraFieldId, time::UtcDateTime};
 use serde::Deserialize;
 use tokio::{
@@ -49,13 +57,11 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Maximum number of entries. The archive's central directory stays in memory until the end, at about 200 bytes for
 /// each entry.
 const MAX_ENTRIES: usize = 500_000;
-/// Maximum directory nesting. It exceeds any real tree and bounds stack use.
+/// Maximum directory nesting. It exceeds any real tree.
 const MAX_DEPTH: usize = 128;
 /// Time limit for checking a download's size limits in advance. It must be below the 30 s within which a share link
 /// responds.
 const CHECK_TIME: Duration = Duration::from_secs(20);
-/// Number of root chunks that the limit check reads concurrently, to hide the latency of a slow link.
-const CONCURRENT_READS: usize = 64;
 /// The extra field that holds a modification time in UTC; the header's own time has no time zone. It is added to each
 /// local header explicitly, because unzip and bsdtar read it there, while the library writes it only to the central
 /// directory.
@@ -92,7 +98,7 @@ async fn select(
     let selection = json(sent)?;
     // Validate the selection now, because the page cannot show an error once the browser has started the download.
     let (_, entries) = selection.find(api.node.fs(), &scope).await?;
-    if !is_within_limits(&entries).await? {
+    if !is_within_limits(api.node.fs(), &entries).await? {
         return Err(beyond_limits().into());
     }
     let id = rand::random();
@@ -154,42 +160,99 @@ fn fits(entries: usize, path: &str) -> bool {
     entries <= MAX_ENTRIES && path.len() <= MAX_PATH_BYTES && path.matches('/').count() <= MAX_DEPTH
 }
 
+/// A file or folder of an archive.
+struct ZippedEntry {
+    viewed: ViewedEntry,
+    purpose: ZipPass,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ZipPass {
+    /// Reads only the folders.
+    Check,
+    Download,
+}
+
+impl ZippedEntry {
+    async fn new(mut viewed: ViewedEntry, purpose: ZipPass) -> Self {
+        if purpose == ZipPass::Download {
+            viewed.view.note_mode(&viewed.path, &mut viewed.entry).await;
+        }
+        Self { viewed, purpose }
+    }
+}
+
+impl VisitedEntry for ZippedEntry {
+    type Error = FsError;
+
+    async fn child(&self, link: &DirectoryEntry, root: Option<&ResolvedNode>) -> Result<Self, FsError> {
+        Ok(Self::new(self.viewed.walked_child(link, root).await?, self.purpose).await)
+    }
+
+    fn is_opened(&self) -> bool {
+        self.purpose == ZipPass::Download || self.viewed.entry.kind == ContentKind::Directory
+    }
+
+    async fn select(&self, links: Vec<DirectoryEntry>) -> Result<Vec<DirectoryEntry>, FsError> {
+        Ok(self.viewed.split_hidden(links).await?.0)
+    }
+}
+
+/// Gives the entries of a walk their paths in the archive.
+struct ZipWalk {
+    visits: BoxStream<'static, Result<EntryVisit<ZippedEntry>, BlockingError>>,
+    /// The path of each open folder with its final slash, and the names that are taken in it.
+    folders: Vec<(String, HashSet<String>)>,
+    entries: usize,
+}
+
+impl ZipWalk {
+    async fn begin(fs: &Fs, selected: &[ViewedEntry], purpose: ZipPass) -> Self {
+        let mut tops = Vec::new();
+        for top in selected {
+            tops.push(top.walk_top(ZippedEntry::new(top.clone(), purpose).await));
+        }
+        Self { visits: fs.walker().entries(tops), folders: vec![Default::default()], entries: 0 }
+    }
+
+    /// Returns the next entry with its path, and the content if it is a file.
+    async fn next(&mut self) -> Result<Option<(String, Arc<ZippedEntry>, Option<FileContent>)>> {
+        let Some(EntryVisit { depth, name, entry, content }) = self.visits.try_next().await? else { return Ok(None) };
+        let entry = entry?;
+        self.entries += 1;
+        self.folders.truncate(depth + 1);
+        let (folder, taken) = &mut self.folders[depth];
+        let path = format!("{folder}{}", free_name(&name, taken));
+        if entry.viewed.entry.kind == ContentKind::Directory {
+            self.folders.push((format!("{path}/"), HashSet::new()));
+        }
+        Ok(Some((path, entry, content)))
+    }
+}
+
 /// Walks the folders to check the archive's limits before streaming starts. Anything not reached within `CHECK_TIME` is
 /// checked during the download.
-pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
-    let walk = async {
-        let is_folder = |found: &ViewedEntry| found.entry.kind == ContentKind::Directory;
-        let mut entries = tops.len();
-        let folders = tops.iter().filter(|top| is_folder(top));
-        let mut unread = Vec::from_iter(folders.map(|top| (top.entry.name.clone(), top.clone())));
-        while let Some((path, folder)) = unread.pop() {
-            let mut links = folder.links().await?;
-            entries += links.len();
-            if !links.iter().all(|(name, _)| fits(entries, &format!("{path}/{name}"))) {
+pub(crate) async fn is_within_limits(fs: &Fs, tops: &[ViewedEntry]) -> Result<bool> {
+    let check = async {
+        let mut walk = ZipWalk::begin(fs, tops, ZipPass::Check).await;
+        while let Some((path, ..)) = walk.next().await? {
+            if !fits(walk.entries, &path) {
                 return Ok(false);
-            }
-            links.retain(|(_, link)| link.cid.codec != Codec::Raw);
-            let children = stream::iter(links).map(|(name, link)| folder.child(name, link));
-            let mut children = children.buffer_unordered(CONCURRENT_READS).boxed();
-            while let Some(child) = children.try_next().await? {
-                if is_folder(&child) {
-                    unread.push((format!("{path}/{}", child.entry.name), child));
-                }
             }
         }
         Ok(true)
     };
-    timeout(CHECK_TIME, walk).await.unwrap_or(Ok(true))
+    timeout(CHECK_TIME, check).await.unwrap_or(Ok(true))
 }
 
 /// Responds with the archive `TITLE.zip`. If a file cannot be read, the download is aborted.
 pub(crate) async fn respond(api: &ApiState<LocalNode>, title: &str, entries: Vec<ViewedEntry>) -> Response {
     let (pieces, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let output = ZipOutput { written: Arc::default(), pieces: pieces.clone() };
-    let streamer =
-        ZipStreamer { fs: api.node.fs().clone(), archive: ZipArchiveWriter::new(output.clone()), output, entries: 0 };
+    let streamer = ZipStreamer { archive: ZipArchiveWriter::new(output.clone()), output };
+    let fs = api.node.fs().clone();
     drop(api.node.tasks().task(async move {
-        if let Err(error) = streamer.run(entries).await {
+        if let Err(error) = streamer.run(&fs, &entries).await {
             let _gone = pieces.send(Err(error)).await;
         }
     }));
@@ -221,6 +284,11 @@ impl Write for ZipOutput {
 }
 
 impl ZipOutput {
+    /// Sends the output once it fills a piece, because each piece costs a write to the socket.
+    async fn send_if_full(&self) -> Result<()> {
+        if lock(&self.written).len() >= PIECE_BYTES { self.send().await } else { Ok(()) }
+    }
+
     async fn send(&self) -> Result<()> {
         let written = std::mem::take(&mut *lock(&self.written));
         self.pieces.send(Ok(ContentPiece(written.into()))).await.map_err(unwritable)
@@ -232,58 +300,42 @@ fn unwritable(why: impl std::fmt::Display) -> Error {
 }
 
 struct ZipStreamer {
-    fs: Fs,
     archive: ZipArchiveWriter<ZipOutput>,
     output: ZipOutput,
-    entries: usize,
 }
 
 impl ZipStreamer {
-    async fn run(mut self, entries: Vec<ViewedEntry>) -> Result<()> {
-        let mut taken = HashSet::new();
-        for found in entries {
-            self.append(free_name(&found.entry.name, &mut taken), found).await?;
+    async fn run(mut self, fs: &Fs, tops: &[ViewedEntry]) -> Result<()> {
+        let mut walk = ZipWalk::begin(fs, tops, ZipPass::Download).await;
+        while let Some((path, found, content)) = walk.next().await? {
+            if !fits(walk.entries, &path) {
+                return Err(beyond_limits());
+            }
+            match found.viewed.entry.kind {
+                ContentKind::Directory => self.append_directory(&path, &found.viewed)?,
+                _ => self.append_file(&path, &found.viewed, content).await?,
+            }
+            // The response begins with the first piece.
+            if walk.entries == 1 { self.output.send().await? } else { self.output.send_if_full().await? }
         }
         self.archive.finish().map_err(unwritable)?;
         self.output.send().await
     }
 
-    fn append(&mut self, path: String, mut found: ViewedEntry) -> BoxFuture<'_, Result<()>> {
-        async move {
-            self.entries += 1;
-            if !fits(self.entries, &path) {
-                return Err(beyond_limits());
-            }
-            found.view.note_mode(&found.path, &mut found.entry).await;
-            if found.entry.kind != ContentKind::Directory {
-                return self.append_file(&path, &found).await;
-            }
-            let path = path + "/";
-            let directory = self.archive.new_dir(&*path).last_modified(time_of(&found));
-            let directory =
-                directory.extra_field(TIME_FIELD, &time_field(&found), Header::LOCAL).map_err(unwritable)?;
-            let permissions = found.entry.annotation.metadata.mode.unwrap_or(0o755) & 0o777;
-            directory.unix_permissions(0o040_700 | permissions).create().map_err(unwritable)?;
-            self.output.send().await?;
-            let mut taken = HashSet::new();
-            let mut links = found.links().await?;
-            links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-            for (name, link) in links {
-                let path = format!("{path}{}", free_name(&name, &mut taken));
-                self.append(path, found.child(name, link).await?).await?;
-            }
-            Ok(())
-        }
-        .boxed()
+    fn append_directory(&mut self, path: &str, found: &ViewedEntry) -> Result<()> {
+        let path = format!("{path}/");
+        let directory = self.archive.new_dir(&*path).last_modified(time_of(found));
+        let directory = directory.extra_field(TIME_FIELD, &time_field(found), Header::LOCAL).map_err(unwritable)?;
+        let permissions = found.entry.annotation.metadata.mode.unwrap_or(0o755) & 0o777;
+        directory.unix_permissions(0o040_700 | permissions).create().map(drop).map_err(unwritable)
     }
 
-    async fn append_file(&mut self, path: &str, found: &ViewedEntry) -> Result<()> {
+    async fn append_file(&mut self, path: &str, found: &ViewedEntry, content: Option<FileContent>) -> Result<()> {
         let file = &found.entry;
-        let (mode, mut pieces) = match file.target.clone() {
-            Some(target) => (0o120_777, stream::iter([Ok(target)]).boxed()),
-            None => {
-                let permissions = file.annotation.metadata.mode.unwrap_or(0o644) & 0o777;
-                (0o100_000 | permissions, self.fs.open(file, 0, file.content.size).await?)
+        let (mode, mut pieces) = match content {
+            None => (0o120_777, stream::iter(file.target.clone().map(Ok)).boxed()),
+            Some(content) => {
+                (0o100_000 | file.annotation.metadata.mode.unwrap_or(0o644) & 0o777, content.into_stream())
             }
         };
         let header = self.archive.new_file(path).last_modified(time_of(found)).unix_permissions(mode);
@@ -293,12 +345,11 @@ impl ZipStreamer {
         while let Some(piece) = pieces.try_next().await? {
             for part in piece.chunks(PIECE_BYTES) {
                 content.write_all(part).map_err(unwritable)?;
-                self.output.send().await?;
+                self.output.send_if_full().await?;
             }
         }
         let (entry, descriptor) = content.finish().map_err(unwritable)?;
-        entry.finish(descriptor).map_err(unwritable)?;
-        self.output.send().await
+        entry.finish(descriptor).map(drop).map_err(unwritable)
     }
 }
 

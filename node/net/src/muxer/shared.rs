@@ -197,7 +197,7 @@ impl<C> SharedConnection<C> {
     /// Reserves `bytes` of window growth. Returns `false` if that would exceed the limit.
     pub(super) fn try_grow_window(&self, bytes: u32) -> bool {
         let more = |all: u32| all.checked_add(bytes).filter(|all| *all <= MAX_WINDOW_GROWTH);
-        self.window_growth.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.window_growth.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     /// Returns the last round-trip time, and sends a ping if it is stale.

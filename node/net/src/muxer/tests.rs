@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, future::join_all};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt as _};
 

@@ -1,6 +1,6 @@
 //! Tests of the grammar: every option, the position of global options, and invalid input.
 
-use clap::{CommandFactory as _, Parser as _, error::ErrorKind};
+use clap::{CommandFactory as _, error::ErrorKind};
 use p2p_node_daemon::{report::ChunkerChoice, settings::Settings};
 use p2p_protocol::admission::Admission;
 

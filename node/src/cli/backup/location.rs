@@ -15,7 +15,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_util::{io_reason::reason, plain_text};
 
-use crate::cli::text;
+use crate::cli::{friend::FriendLinkArgs, network::read_recovery_code, text};
 
 const MAX_PASSWORD_BYTES: u64 = 4096;
 /// Maximum size of a certificate file, large enough for a system's whole CA bundle.
@@ -24,16 +24,22 @@ const MAX_CERTIFICATE_BYTES: u64 = 512 << 10;
 /// The target and the password of `backup add` and `backup restore`.
 #[derive(Args, Clone, derive_more::Debug)]
 pub struct BackupLocationArgs {
-    /// A directory, rest:URL or rclone:REMOTE:PATH
+    /// A friend's code, a directory, rest:URL or rclone:REMOTE:PATH
     // A URL may contain a password.
     #[debug(skip)]
     pub target: String,
     /// File with the repository's password, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    /// File with the network's recovery code, which then replaces the password; - reads standard input; may be repeated
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub recovery_file: Vec<PathBuf>,
     /// Trust the certificates in this PEM file for a rest:https server; may be repeated [default: $RESTIC_CACERT]
     #[arg(long, value_name = "FILE")]
     pub cacert: Vec<PathBuf>,
+    /// How to reach a friend.
+    #[command(flatten)]
+    pub link: FriendLinkArgs,
 }
 
 impl BackupLocationArgs {
@@ -44,7 +50,17 @@ impl BackupLocationArgs {
         let login = env::var("RESTIC_REST_PASSWORD").ok().map(|password| (user, password));
         let password = self.password_file.as_deref().map(read_password).transpose()?;
         let certificates = self.certificates()?;
-        Ok(BackupLocation { target: self.target, directory, login, password, certificates })
+        let recovery = self.recovery_file.iter().map(|file| Ok(read_recovery_code(Some(file))?.to_string()));
+        let recovery = recovery.collect::<Result<_>>()?;
+        Ok(BackupLocation {
+            target: self.target,
+            directory,
+            login,
+            password,
+            certificates,
+            recovery,
+            link: self.link.into(),
+        })
     }
 
     fn certificates(&self) -> Result<Option<String>> {

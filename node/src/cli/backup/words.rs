@@ -2,8 +2,8 @@
 
 use p2p_node_daemon::{
     report::{
-        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
-        BackupVerifyReport,
+        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupQuota, BackupRestoreLine, BackupRunReport,
+        BackupState, BackupVerifyReport,
     },
     settings::units::{human_size, write_duration},
 };
@@ -33,6 +33,9 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     if backup.shares_disk {
         sentences.push("It is on the data directory's disk, so it does not protect against a disk failure.".to_owned());
     }
+    if let Some(BackupQuota { size, used, .. }) = backup.quota {
+        sentences.push(format!("It uses {} of {}.", human_size(used), human_size(size)));
+    }
     sentences.extend(checked.as_ref().map(|time| format!("Last checked: {}.", local_time::format(time))));
     sentences.extend(problem.as_ref().map(|problem| format!("Cause: {problem}.")));
     match progress {
@@ -50,25 +53,42 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
 }
 
 fn left_out(backup: &BackupLine) -> impl Iterator<Item = String> {
-    backup.left_out.iter().map(|what| format!("It excludes {what}."))
+    let others = backup.other_backups.iter().map(|name| format!("{name}, which is another network's backup"));
+    backup.left_out.iter().cloned().chain(others).map(|what| format!("It excludes {what}."))
 }
 
-pub(super) fn added(BackupAccess { name, target, password, created, every, only, .. }: &BackupAccess) -> Vec<String> {
+pub(super) fn added(access: &BackupAccess) -> Vec<String> {
+    let BackupAccess { name, target, password, created, every, only, recoverable, at_friend, .. } = access;
     let every = write_duration(std::time::Duration::from_secs(*every));
     let verb = if *created { "Created" } else { "Set up" };
     let scope = if only.is_empty() { "everything".to_owned() } else { format!("only {}", only.join(", ")) };
+    let (place, restore_from, restic_from) = match at_friend {
+        true => ("your friend, who can print a new CODE at any time", "CODE", "ITS-DIRECTORY"),
+        false => (target.as_str(), "TARGET", "TARGET"),
+    };
+    let (heading, option, secret) = match (recoverable, at_friend) {
+        (true, _) => (
+            "The recovery code opens this backup. Only restic needs the password:",
+            "recovery",
+            "the recovery code or the password",
+        ),
+        (false, true) => ("Keep a paper copy of this off-site:", "password", "the password"),
+        (false, false) => {
+            ("Keep a paper copy of this off-site, with the target's login if it has one:", "password", "the password")
+        }
+    };
     vec![
         format!("{verb} the backup {name}, which covers {scope}. It runs now, and then every {every}."),
         format!("To wait for it, run `{}`.", command("backup run {}", &[name])),
         String::new(),
-        "Keep a paper copy of this off-site, with the target's login if it has one:".to_owned(),
+        heading.to_owned(),
         String::new(),
-        format!("  Target    {target}"),
+        format!("  Target    {place}"),
         format!("  Password  {}", password.as_deref().unwrap_or("the one you provided")),
-        "  Restore   p2p-node backup restore TARGET --password-file FILE".to_owned(),
-        "  or        restic -r TARGET restore latest --path /NAME --tag complete --target DIRECTORY".to_owned(),
+        format!("  Restore   p2p-node backup restore {restore_from} --{option}-file FILE"),
+        format!("  or        restic -r {restic_from} restore latest --path /NAME --tag complete --target DIRECTORY"),
         String::new(),
-        "Without the password, no one can read the backup.".to_owned(),
+        format!("Without {secret}, no one can read the backup."),
     ]
 }
 
@@ -111,11 +131,18 @@ pub(super) fn verified(
 }
 
 pub(super) fn pruned(
-    BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, dry_run }: &BackupPruneReport,
+    BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, delayed, dry_run }: &BackupPruneReport,
 ) -> Vec<String> {
     let verb = if *dry_run { "Would remove" } else { "Removed" };
     let count = counted(*snapshots, "snapshot");
     let mut lines = vec![format!("{verb} {count} of the backup {name}, which frees {}.", human_size(*freed_bytes))];
+    if *delayed {
+        lines.push(
+            "Your friend's machine frees that space after 30 days. If a third of the backup is deleted, your friend \
+             gets an alert, and must dismiss it first."
+                .to_owned(),
+        );
+    }
     if !names.is_empty() {
         lines.push(format!(
             "This includes all of this network's snapshots of {}, which it no longer stores.",

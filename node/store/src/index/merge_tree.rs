@@ -72,7 +72,7 @@ const PAGE: usize = 1024;
 type Memtable = BTreeMap<MemtableKey, Option<Box<[u8]>>>;
 
 /// A memtable key. Chunk and key table keys fit inline, which speeds up comparisons.
-type MemtableKey = SmallVec<[u8; 42]>;
+type MemtableKey = SmallVec<u8, 42>;
 
 /// Index layer that buffers changes and merges them into sorted blocks.
 pub(crate) struct MergeTree {

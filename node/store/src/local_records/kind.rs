@@ -111,8 +111,13 @@ record_kinds! {
 }
 
 impl RecordKind {
-    pub(super) fn of(key: &[u8]) -> Option<Self> {
+    pub(crate) fn of(key: &[u8]) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| key.starts_with(kind.prefix().as_bytes()))
+    }
+
+    /// Returns whether a record of this kind may name a file, so that it is overwritten once it is removed.
+    pub(crate) fn names_files(self) -> bool {
+        matches!(self, Self::Journal | Self::Unsettled | Self::Notice)
     }
 
     /// Returns whether garbage collection must be suspended while a record of this kind is unreadable.

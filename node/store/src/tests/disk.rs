@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_platform::media_error;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     StoreError,

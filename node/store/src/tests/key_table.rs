@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use p2p_protocol::Key;
 use proptest::prelude::*;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     super::*,
@@ -196,7 +196,7 @@ fn run_workload(seed: u64, faults: bool) {
                 let target = if has_entry && round % 2 == 0 { PutTarget::Outbox } else { PutTarget::Copies };
                 let change = now().change(name, edit(&mut rng));
                 let put = WriteRequest::PutWith(chunk(round, 100).packed(), change, target);
-                let answer = batch(&store, vec![put]).remove(0);
+                let answer = batch(&store, vec![put, WriteRequest::LoggedValues(Vec::new())]).remove(0);
                 answer.map(|answer| answer == WriteReply::PutWith(PutOutcome::New, true))
             }
             _ => {

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt as _;
 use p2p_protocol::{Chunk, Key};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::sync::oneshot;
 
 use super::{
@@ -156,7 +156,7 @@ impl WorkloadOp {
         let hash = |name: &u8| named(*name).cid().hash;
         match self {
             Self::Put(name) if name % 3 == 1 => {
-                WriteRequest::PutWith(named(*name).packed(), crate::TableChange::default(), crate::PutTarget::Outbox)
+                WriteRequest::PutWith(named(*name).packed(), crate::TableChange::default(), crate::PutTarget::Copies)
             }
             Self::Put(name) => WriteRequest::Put(named(*name)),
             Self::Remove(name) => WriteRequest::Remove(vec![hash(name)]),
@@ -451,6 +451,40 @@ fn compacted_segment_does_not_resurrect_deleted_chunks() {
         for hash in &gone {
             assert_eq!(store.lookup(hash).expect("it reads"), None, "it was removed, and compacted away");
         }
+    }
+}
+
+#[test]
+fn deferred_put_is_durable_with_the_next_request_or_counted_as_discarded() {
+    let record = || WriteRequest::LoggedValues(vec![(value_key(0), Some(vec![1; 40].into()))]);
+    let survives_cut = |disk: &TestDisk, chunk: &Chunk| {
+        let store = reopen(&disk.state().power_cut(Survives::Nothing, &mut StdRng::seed_from_u64(1))).unwrap();
+        block_on(store.get(&chunk.cid().hash)).unwrap().is_some()
+    };
+    let staged = chunk(1, 1000);
+    let followers: [(_, &dyn Fn() -> WriteRequest, _); 6] = [
+        ("a record", &record, None),
+        ("the same chunk", &|| WriteRequest::Put(staged.clone()), None),
+        ("a new segment", &|| WriteRequest::Put(chunk(2, 5500)), None),
+        ("a full disk", &record, Some(InjectedFault::Write)),
+        ("a failed sync", &record, Some(InjectedFault::Sync)),
+        ("a failed sync without records", &|| WriteRequest::Flush, Some(InjectedFault::Sync)),
+    ];
+    for (what, follower, fault) in followers {
+        let disk = TestDisk::new();
+        let store = reopen(&disk).unwrap();
+        let put = WriteRequest::PutWith(staged.packed(), crate::TableChange::default(), crate::PutTarget::Outbox);
+        batch(&store, vec![put]).remove(0).unwrap();
+        assert!(store.lookup(&staged.cid().hash).unwrap().is_some() && !survives_cut(&disk, &staged), "{what}");
+        fault.into_iter().for_each(|fault| disk.fail(fault, 0));
+        assert_eq!(batch(&store, vec![follower()]).remove(0).is_ok(), fault.is_none(), "{what}");
+        batch(&store, vec![record()]).remove(0).unwrap();
+        let is_kept = !matches!(fault, Some(InjectedFault::Sync));
+        assert_eq!(store.check_discards(0).is_ok(), is_kept, "{what}");
+        // A discarded chunk may return, but must then be durable.
+        let is_stored = block_on(store.get(&staged.cid().hash)).unwrap().is_some();
+        assert!(is_stored || !is_kept, "{what}");
+        assert_eq!(survives_cut(&disk, &staged), is_stored, "{what}");
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     super::*,

@@ -135,7 +135,7 @@ impl Fs {
         }
         if let Some(root) = anchor.root.as_ref().and_then(|root| root.parse().ok()) {
             let mut versions = line.versions().iter().cloned().chain(self.snapshots(line));
-            let version = versions.find(|version| version.is_content() && version.root == root);
+            let version = versions.find(|version| version.is_content() && version.stems_from(&root));
             return Ok(ReviewedAnchor { anchor, version });
         }
         // A restore or `--replace` has joined the timeline with that of another object.

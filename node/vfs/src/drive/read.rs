@@ -1,5 +1,6 @@
 //! The drive's read operations: lookups, directory listings and file reads. All are cancel-safe.
 
+use p2p_protocol::dag::DagNode;
 use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
@@ -151,8 +152,15 @@ impl Drive {
     #[boxed]
     pub async fn revision(&self, at: &DrivePath) -> Result<u64> {
         let tree = self.view(at).await?.0.tree().clone();
-        let last_write = if at.version.is_some() { 0 } else { self.fs.volume(&tree.name).state.lock().await.last };
-        Ok(tag_of(tree.head.root) ^ last_write)
+        let mut writes = 0;
+        if at.version.is_none() {
+            let volume = self.fs.volume(&tree.name);
+            let state = volume.state.lock().await;
+            // The length changes if a write leaves the journal without reaching a version.
+            writes = state.last ^ (state.journal.len() as u64).reverse_bits();
+        }
+        // A version may change only the recorded modes, which leaves its root as it is.
+        Ok(tag_of(tree.head.root) ^ tree.head.lineage.attributes.map_or(0, tag_of).rotate_left(1) ^ writes)
     }
 
     /// Lists a directory. No content is fetched.
@@ -185,6 +193,24 @@ impl Drive {
     pub async fn version_times(&self, name: &str) -> Result<Vec<i64>> {
         let versions = self.fs.history(name).await?.into_iter().filter(|version| version.is_content());
         Ok(versions.map(|version| (version.time_milliseconds / 1000).cast_signed()).collect())
+    }
+
+    /// Like [`list`](Self::list), but returns `None` for a directory that has more than `max_entries` entries, or
+    /// unpublished writes.
+    ///
+    /// # Errors
+    /// As `list`.
+    #[boxed]
+    pub async fn list_if_short(&self, at: &DrivePath, max_entries: usize) -> Result<Option<DriveListing>> {
+        let (view, path) = self.view(at).await?;
+        if view.published_cid(&path).await?.flatten().is_none() {
+            return Ok(None);
+        }
+        let Some(directory) = view.lookup(&path).await? else { return Ok(None) };
+        match directory.resolve().await?.node() {
+            DagNode::Directory { entries, .. } if entries.len() <= max_entries => self.list(at).await.map(Some),
+            _ => Ok(None),
+        }
     }
 
     /// Reads the part of `range` that lies within the file, in pieces. Fails if the bytes are unavailable.

@@ -15,7 +15,7 @@ use super::{
     Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_space,
 };
 use crate::{
-    Author, CopyWait, Durability, FsEntry, FsError, If, Result, TreeParent, TreeRequest, View, tree::WhenTaken,
+    Author, CopyWait, Durability, Fs, FsEntry, FsError, If, Result, TreeParent, TreeRequest, View, tree::WhenTaken,
 };
 
 /// Returns a name's status from the catalogue alone. An encrypted name is reported as a directory, because only its
@@ -109,7 +109,7 @@ impl Drive {
             return self.fs.rename(&tree, &exact_name(to)?).await.map(drop);
         }
         if from.is_name() {
-            self.fs.check_silent_move(&tree, &to.path[0])?;
+            self.fs.check_silent_move(&tree)?;
         }
         if !to.is_name() {
             let (mut arrival, target) = self.begin(to).await?;
@@ -140,11 +140,25 @@ impl Drive {
     }
 }
 
-/// Returns the name at `at`. Fails if it has leading or trailing whitespace, which a lookup would trim.
+/// Returns the name at `at`, for a new top-level folder.
 fn exact_name(at: &DrivePath) -> Result<String> {
     let name = at.shown();
+    Fs::check_drive_name(&name)?;
     if name.trim() == name {
         return Ok(name);
     }
+    // A lookup would trim the name.
     Err(FsError::BadPath { path: name, why: "a top-level folder's name cannot begin or end with a space".to_owned() })
+}
+
+impl Fs {
+    /// Checks that a drive may create the top-level folder `name`.
+    ///
+    /// # Errors
+    /// Fails for the trash of a file manager, whose files would stay current for ever. Without it, the file manager
+    /// deletes them.
+    pub fn check_drive_name(name: &str) -> Result<()> {
+        let is_of_user = name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok());
+        if is_of_user || name == ".Trash" || name == ".Trashes" { Err(FsError::DesktopTrash) } else { Ok(()) }
+    }
 }

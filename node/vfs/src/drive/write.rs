@@ -116,6 +116,8 @@ impl Drive {
         let (transaction, _) = self.begin_file(at).await?;
         let base = draft.base.as_ref().filter(|_| draft.patch.kept() > 0).map(|base| self.open(base)).transpose()?;
         let file = transaction.patch(base.as_deref(), &draft.patch, draft.metadata(), false).await?;
+        // The mount drops its own copy of the writes once they are staged.
+        transaction.sync_staged().await?;
         let mut token = self.token_of(&transaction, at, &file)?;
         let shared = base.filter(|base| base.key == transaction.key());
         token.standing = FileStanding::Staged(shared.and_then(|base| base.token.origin()));

@@ -12,16 +12,19 @@ use p2p_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::CONCURRENT_VERSIONS;
+use super::{CONCURRENT_VERSIONS, moves::MoveKeys};
 use crate::{
     FsError, Past, Result,
-    tree::{DraftNodes, TreeComparer, TreePath, roots, take_moves},
+    tree::{DraftNodes, TreeComparer, TreePath, roots, take_moves, take_moves_by},
 };
 
 /// Limits on counting changes: the DAG nodes read per version, and the total time for all versions. A list of versions
 /// must not wait for an offline machine or a large tree.
-const MAX_COUNTING_READS: usize = 4096;
-const COUNTING_TIME: Duration = Duration::from_secs(2);
+pub(super) const MAX_COUNTING_READS: usize = 4096;
+pub(super) const COUNTING_TIME: Duration = Duration::from_secs(2);
+
+/// The most added or removed files whose roots are read, to find moves that have changed a mode or a time.
+pub(super) const MAX_COMPARED_FILES: usize = 256;
 
 /// What happened to a path.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +61,15 @@ async fn file_changes(comparer: &mut TreeComparer<'_, FetchJob>, starts: Vec<Pat
     let mut moves = take_moves(&mut topmost);
     let mut files = comparer.list(topmost, DiffDepth::Leaves).await?;
     moves.extend(take_moves(&mut files));
+    let removed = Vec::from_iter(files.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old));
+    let added = Vec::from_iter(files.iter().filter(|change| change.old.is_none()).filter_map(|change| change.new));
+    if [&removed, &added].iter().all(|links| (1..=MAX_COMPARED_FILES).contains(&links.len())) {
+        let mut keys = MoveKeys::default();
+        for (nodes, links) in comparer.sides.into_iter().zip([removed, added]) {
+            let _listed_as_not_moved = keys.read(nodes, links).await;
+        }
+        moves.extend(take_moves_by(&mut files, |root| keys.of(root)));
+    }
     let moves = moves.into_iter().map(|(from, path)| FileChange { path, kind: FileChangeKind::MovedFrom(from) });
     let others = files.into_iter().map(|PathChange { path, old, new }| match (old, new) {
         (None, _) => FileChange { path, kind: FileChangeKind::Added },
@@ -132,17 +144,9 @@ impl Past<'_> {
     }
 
     async fn count_between(&self, old: &Publication, new: &Publication) -> Result<Option<ChangeCounts>> {
-        let old = self.fs.open_version(old.clone())?;
-        let new = self.fs.open_version(new.clone())?;
-        // With a different key every file has a different CID, so the versions cannot be compared.
-        if !new.head.is_content() || old.content_key() != new.content_key() {
-            return Ok(None);
-        }
-        let before = self.fs.nodes(&old);
-        let after = self.fs.nodes(&new);
-        let (mut comparer, mut counts) = (TreeComparer::new(&before, &after), ChangeCounts::default());
-        comparer.budget = MAX_COUNTING_READS;
-        for change in file_changes(&mut comparer, roots(old.root(), new.root())).await? {
+        let Some(changes) = self.changes_between(old, new).await? else { return Ok(None) };
+        let mut counts = ChangeCounts::default();
+        for change in changes {
             *match change.kind {
                 FileChangeKind::Added => &mut counts.added,
                 FileChangeKind::Changed => &mut counts.changed,
@@ -151,5 +155,24 @@ impl Past<'_> {
             } += 1;
         }
         Ok(Some(counts))
+    }
+
+    /// Returns the changes from `old` to `new`, or `None` if they cannot be compared. Fails if there are very many.
+    pub(super) async fn changes_between(
+        &self,
+        old: &Publication,
+        new: &Publication,
+    ) -> Result<Option<Vec<FileChange>>> {
+        let old = self.fs.open_version(old.clone())?;
+        let new = self.fs.open_version(new.clone())?;
+        // With a different key every file has a different CID.
+        if !new.head.is_content() || old.content_key() != new.content_key() {
+            return Ok(None);
+        }
+        let before = self.fs.nodes(&old);
+        let after = self.fs.nodes(&new);
+        let mut comparer = TreeComparer::new(&before, &after);
+        comparer.budget = MAX_COUNTING_READS;
+        file_changes(&mut comparer, roots(old.root(), new.root())).await.map(Some)
     }
 }

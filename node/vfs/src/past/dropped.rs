@@ -105,6 +105,8 @@ impl Worker for DropWatcher {
             }
             worst.note(listed);
         }
+        // The notes of erasures and their revisions wake this worker too.
+        self.fs.past().review_erasures();
         worst.into_result()?;
         Ok(NextRound::WhenWoken)
     }
@@ -238,11 +240,34 @@ impl Past<'_> {
             archive.hold(dropped, self.fs.deps.grace_period).await?;
         }
         self.list_as_dropped(name, dropped, true).await?;
-        for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
+        // An erasure has its own notice. The report that a machine has revised everything may arrive with the revisions.
+        let is_erasure = self.has_erasure(name);
+        let unexplained = dropped.iter().filter(|old| !(is_erasure && self.is_revised(old)));
+        for publisher in unexplained.map(|old| old.publisher).collect::<BTreeSet<_>>() {
             let machine = self.fs.machine_name(&publisher);
             self.fs.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the catalogue has a revision in place of `old`.
+    fn is_revised(&self, old: &Publication) -> bool {
+        let retained = self.fs.deps.catalogue.version(&old.publisher, &old.key(), old.version);
+        retained.is_some_and(|retained| retained.is_other_revision_of(old))
+    }
+
+    /// Returns the publications of `name` that are recorded as dropped because revisions have replaced them.
+    pub(super) fn revised_originals(&self, name: &str) -> Result<Vec<Publication>> {
+        let records = DROPPED.readable_of(&self.fs.deps.store, Some(name))?.into_iter();
+        let records = records.filter(|(_, record)| self.grace_left(record).is_some());
+        let listed = records.filter_map(|(_, record)| Publication::from_unsigned_bytes(&record.publication).ok());
+        Ok(listed.filter(|old| self.is_revised(old)).collect())
+    }
+
+    /// Ends the way back to the dropped publication `old`.
+    pub(super) async fn unlist_dropped(&self, name: &str, old: &Publication) -> Result<(), StoreError> {
+        let Ok(publication) = old.to_unsigned_bytes() else { return Ok(()) };
+        self.fs.deps.store.change_records(vec![(key_of(name, &publication), None)]).await
     }
 
     async fn list_as_dropped(&self, name: &str, dropped: &[Publication], is_foreign: bool) -> Result<(), StoreError> {

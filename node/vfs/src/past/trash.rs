@@ -164,9 +164,7 @@ impl Past<'_> {
         for (path, _) in gone {
             entries.extend(self.replaced_entries(&view, path, now_milliseconds(), BatchKind::CrowdedOut).await?);
         }
-        let mut record = self.trash_record(&tree.head)?;
-        record.oldest = self.change_trash(&tree.head, entries, &|_| false, CopyWait::default()).await?;
-        Ok(self.save_trash_record(&record).await?)
+        self.add_to_trash(&tree.head, entries).await
     }
 
     /// Links into the trash the files deleted at or after the Unix time `milliseconds`, because a user is about to drop
@@ -188,11 +186,16 @@ impl Past<'_> {
         for tree in self.trash_trees_of(old) {
             entries.extend(self.batches_as_entries(&tree).await?);
         }
+        self.add_to_trash(renamed, entries).await
+    }
+
+    /// Links `entries` into the trash of the name of `current`. The caller holds the name's lock.
+    pub(super) async fn add_to_trash(&self, current: &Publication, entries: Vec<TrashEntry>) -> Result<()> {
         if entries.is_empty() {
             return Ok(());
         }
-        let mut record = self.trash_record(renamed)?;
-        record.oldest = self.change_trash(renamed, entries, &|_| false, CopyWait::default()).await?;
+        let mut record = self.trash_record(current)?;
+        record.oldest = self.change_trash(current, entries, &|_| false, CopyWait::default()).await?;
         Ok(self.save_trash_record(&record).await?)
     }
 

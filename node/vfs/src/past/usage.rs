@@ -1,17 +1,27 @@
 //! Measures the space that a name uses for its current version, its earlier versions and its trash.
 
+use crate::replica_count::list_versions;
+use p2p_node_content::inspect::visit_chunks;
+use p2p_node_util::lock;
+use p2p_protocol::ChunkRef;
 use std::collections::HashSet;
+use std::{
+    future::ready,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_content::inspect::{PublicationChunks, ReadError, measure_dag};
+use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{Publication, Timeline},
     dag::ChildLink,
-    manifest::{ManifestDiff, ManifestRef},
-    replication::KeyRangeSet,
+    manifest::ManifestRef,
 };
 
 use crate::{
@@ -19,8 +29,8 @@ use crate::{
     tree::{DraftNodes, take_moves},
 };
 
-/// Number of chunks read per step from a flat manifest.
-const BATCH: usize = 4096;
+/// Number of snapshots that are read concurrently.
+const CONCURRENT_READS: usize = 16;
 
 /// The size in bytes of one copy of a name. Each chunk is counted once, in the first field that it belongs to.
 #[derive(Clone, Debug)]
@@ -45,50 +55,35 @@ pub(crate) fn short_id(cid: Cid) -> [u8; 8] {
 /// Counts each chunk once. Memory is 16 bytes per chunk.
 #[derive(Default)]
 pub(super) struct ChunkTally {
-    seen: HashSet<[u8; 8]>,
+    seen: Mutex<HashSet<[u8; 8]>>,
     /// The manifest that was counted last. Only the parts of the next manifest that differ from it are read.
     last: Option<ManifestRef>,
     is_incomplete: bool,
 }
 
-impl ChunkTally {
-    fn add(&mut self, cid: Cid, bytes: u32) -> u64 {
-        if self.seen.insert(short_id(cid)) { bytes.into() } else { 0 }
-    }
+/// Returns `bytes` unless the chunk has been `seen`.
+fn count_once(seen: &Mutex<HashSet<[u8; 8]>>, cid: Cid, bytes: u32) -> u64 {
+    if lock(seen).insert(short_id(cid)) { bytes.into() } else { 0 }
+}
 
+impl ChunkTally {
     /// Returns the bytes of those chunks of the `versions` that were not counted before.
     pub(super) async fn add_versions(&mut self, fs: &Fs, versions: &[Publication]) -> u64 {
-        let mut bytes = 0;
-        for version in versions.iter().filter(|version| !version.removed) {
-            let job = fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
-            let Some(manifest) = version.listing.prefix_tree(version.chunks) else {
-                let mut chunks = PublicationChunks::new(version, &version.label, &job);
-                while let Ok(batch) = chunks.next(BATCH).await.inspect_err(|_| self.is_incomplete = true)
-                    && !batch.is_empty()
-                {
-                    for chunk in batch {
-                        bytes += self.add(chunk.cid, chunk.length);
-                    }
-                }
-                continue;
-            };
-            let mut diff = ManifestDiff::new(self.last, Some(manifest), KeyRangeSet::all());
-            while let Some(wanted) = diff.wanted() {
-                let reads: Vec<_> = wanted.into_iter().map(|node| job.manifest_node(node)).collect();
-                let changes = diff.advance(join_all(reads).await.into_iter().map(|node| node.ok()?));
-                for change in changes.iter().filter(|change| change.added) {
-                    bytes += self.add(change.chunk.cid, change.chunk.length);
-                }
-                tokio::task::coop::consume_budget().await;
-            }
-            self.is_incomplete |= diff.has_gaps();
-            self.last = Some(manifest).filter(|_| !diff.has_gaps());
-        }
-        bytes
+        let versions = Vec::from_iter(versions.iter().filter(|version| !version.removed));
+        let bytes = AtomicU64::new(0);
+        let job_for =
+            |version: &Publication| fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
+        let count = |_, chunks: Vec<ChunkRef>| {
+            let new = chunks.iter().map(|chunk| count_once(&self.seen, chunk.cid, chunk.length));
+            bytes.fetch_add(new.sum(), Ordering::Relaxed);
+            ready(())
+        };
+        self.is_incomplete |= list_versions(&versions, &mut self.last, job_for, count).await.contains(&false);
+        bytes.into_inner()
     }
 
     /// Counts the entries that `snapshot` has and `current` lacks, and returns the bytes that were not counted before.
-    async fn add_deleted(&mut self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
+    async fn add_deleted(&self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
         let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
         let mut changes = fs.topmost_changes(&old, &new).await?;
         take_moves(&mut changes);
@@ -98,20 +93,17 @@ impl ChunkTally {
     }
 
     /// Counts these files and folders, and returns the bytes that were not counted before.
-    pub(super) async fn add_links(&mut self, nodes: &DraftNodes<FetchJob>, links: Vec<ChildLink>) -> Result<u64> {
+    pub(super) async fn add_links(&self, nodes: &DraftNodes<FetchJob>, links: Vec<ChildLink>) -> Result<u64> {
         let mut bytes = 0;
-        for link in links {
-            let mut count = |cid, length| {
-                let (cid, length) = nodes.stored(cid, length);
-                bytes += self.add(cid, length);
-                Ok(())
-            };
-            if link.cid.codec == Codec::Raw {
-                count(link.cid, link.tsize)?;
-            } else {
-                measure_dag(&nodes.source, link.cid, &nodes.name, count).await?;
-            }
-        }
+        let mut count = |cid, length| {
+            let (cid, length) = nodes.stored(cid, length);
+            bytes += count_once(&self.seen, cid, length);
+            Ok(())
+        };
+        let (leaves, roots): (Vec<_>, Vec<_>) = links.into_iter().partition(|link| link.cid.codec == Codec::Raw);
+        leaves.iter().try_for_each(|leaf| count(leaf.cid, leaf.tsize))?;
+        let roots = Vec::from_iter(roots.iter().map(|root| root.cid));
+        visit_chunks(&nodes.source, &roots, &nodes.name, count).await?;
         Ok(bytes)
     }
 }
@@ -171,9 +163,10 @@ impl Past<'_> {
         if usage.version.is_content() {
             usage.current = tally.add_versions(self.fs, std::slice::from_ref(&usage.version)).await;
             usage.trash = tally.add_versions(self.fs, &trash_trees).await;
-            for snapshot in &deletions {
+            for snapshots in deletions.chunks(CONCURRENT_READS) {
+                let counts = snapshots.iter().map(|snapshot| tally.add_deleted(self.fs, snapshot, &usage.version));
                 // If the comparison fails, the deleted files are counted under `versions` instead.
-                usage.trash += tally.add_deleted(self.fs, snapshot, &usage.version).await.unwrap_or(0);
+                usage.trash += join_all(counts).await.into_iter().flatten().sum::<u64>();
             }
             usage.versions = tally.add_versions(self.fs, &[earlier, deletions].concat()).await;
         } else {

@@ -1,5 +1,6 @@
 //! Lists a version's chunks in batches, including the chunks of its manifest.
 
+use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::PublicationChunks;
 use p2p_protocol::{
@@ -11,6 +12,7 @@ use p2p_protocol::{
 
 /// Number of chunks per query to a peer.
 const BATCH: usize = 1024;
+const CONCURRENT_VERSIONS: usize = 32;
 
 enum ListReader<'a> {
     Flat(Box<PublicationChunks<'a>>),
@@ -24,6 +26,39 @@ pub(crate) struct ListedChunks<'a> {
     base: Option<ManifestRef>,
     /// Whether the listing ended early, because part of the manifest is not on any connected machine.
     pub(crate) is_unreadable: bool,
+}
+
+/// Lists the chunks of `versions`, each as its difference from the one before it, and passes each batch to `visit` with
+/// the index of its version. `base` precedes the first version, and is then set to follow the last. Returns whether
+/// each version was listed completely. A chunk may be visited more than once.
+///
+/// Neighbouring versions are read concurrently, because each difference is small but takes a round trip per level.
+pub(crate) async fn list_versions<F: Future<Output = ()>>(
+    versions: &[&Publication],
+    base: &mut Option<ManifestRef>,
+    job_for: impl Fn(&Publication) -> FetchJob,
+    visit: impl Fn(usize, Vec<ChunkRef>) -> F,
+) -> Vec<bool> {
+    let (job_for, visit) = (&job_for, &visit);
+    let list = |at: usize, base: Option<ManifestRef>| async move {
+        let job = job_for(versions[at]);
+        let mut listed = ListedChunks::new(versions[at], base, &job);
+        while let Some(chunks) = listed.next().await {
+            visit(at, chunks).await;
+        }
+        !listed.is_unreadable
+    };
+    let manifest = |at: usize| versions[at].listing.prefix_tree(versions[at].chunks);
+    let lists = Vec::from_iter((0..versions.len()).map(|at| list(at, at.checked_sub(1).map_or(*base, manifest))));
+    let mut are_listed: Vec<_> = stream::iter(lists).buffered(CONCURRENT_VERSIONS).collect().await;
+    for at in 0..versions.len() {
+        // What a version shares with one that was not listed completely may not have been visited.
+        if at > 0 && are_listed[at] && !are_listed[at - 1] {
+            are_listed[at] = list(at, None).await;
+        }
+        *base = if are_listed[at] { manifest(at) } else { None };
+    }
+    are_listed
 }
 
 impl<'a> ListedChunks<'a> {

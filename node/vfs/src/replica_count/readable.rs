@@ -19,22 +19,18 @@ impl Fs {
     #[boxed]
     pub async fn readable_instead(&self, reference: &str) -> Option<String> {
         let (version, _) = self.find_version(reference).ok()?;
-        let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
+        let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
         let search = async {
-            if self.is_readable(&version, &mut finder).await {
+            if self.is_readable(&version, &finder).await {
                 return None;
             }
-            self.last_readable_before(&version, &mut finder).await
+            self.last_readable_before(&version, &finder).await
         };
         timeout(HINT_TIMEOUT, search).await.ok()?
     }
 
     /// Returns a reference to the newest version before `version` of which the connected machines have every chunk.
-    pub(super) async fn last_readable_before(
-        &self,
-        version: &Publication,
-        finder: &mut HolderFinder,
-    ) -> Option<String> {
+    pub(super) async fn last_readable_before(&self, version: &Publication, finder: &HolderFinder) -> Option<String> {
         let name = version.name.as_ref()?;
         let shared = self.deps.catalogue.named(name);
         let line = shared.timeline_of(version)?;
@@ -49,7 +45,7 @@ impl Fs {
         None
     }
 
-    async fn is_readable(&self, version: &Publication, finder: &mut HolderFinder) -> bool {
+    async fn is_readable(&self, version: &Publication, finder: &HolderFinder) -> bool {
         let job = self.listing_job(version);
         let mut listed = ListedChunks::new(version, None, &job);
         while let Some(chunks) = listed.next().await {

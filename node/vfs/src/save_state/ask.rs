@@ -117,8 +117,8 @@ impl Fs {
         let job = self.listing_job(version);
         let mut sample = ListedChunks::new(version, None, &job).next().await.unwrap_or_default();
         sample.truncate(SAMPLE_CHUNKS);
-        let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
-        self.ask_for_chunks(version, sample, &mut finder, SaveCheck::Background).await.is_ok()
+        let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
+        self.ask_for_chunks(version, sample, &finder, SaveCheck::Background).await.is_ok()
     }
 
     /// Returns whether a storing machine was seen after `version` was made. Release 0.4 kept no acknowledgements, and
@@ -136,20 +136,20 @@ impl Fs {
             return Err(SaveState::unacknowledged(version, reason));
         }
         let mut witnesses = BTreeSet::new();
-        let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
+        let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
         // A light machine with an empty outbox holds no chunks, so it need not fetch the manifest.
         if version.is_content() && self.deps.store.usage().chunks > 0 {
             let job = self.listing_job(version);
             let mut listed =
                 ListedChunks::new(version, base.and_then(|base| base.listing.prefix_tree(base.chunks)), &job);
             while let Some(chunks) = listed.next().await {
-                witnesses.extend(self.ask_for_chunks(version, chunks, &mut finder, check).await?);
+                witnesses.extend(self.ask_for_chunks(version, chunks, &finder, check).await?);
             }
             if listed.is_unreadable {
                 return Err(SaveState::Unknown(format!("the list of chunks of {} cannot be read", version.label)));
             }
         }
-        if base.is_none() && self.is_only_in_folder(version, &mut finder).await {
+        if base.is_none() && self.is_only_in_folder(version, &finder).await {
             return Err(SaveState::unacknowledged(version, "the other machines have lost its files".to_owned()));
         }
         let mut candidates = self.deps.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
@@ -173,7 +173,7 @@ impl Fs {
 
     /// Returns whether no other machine has the root of a synced folder's version, as after a disk was wiped. A light
     /// machine holds no chunks of such a version, but still has the files on its disk.
-    async fn is_only_in_folder(&self, version: &Publication, finder: &mut HolderFinder) -> bool {
+    async fn is_only_in_folder(&self, version: &Publication, finder: &HolderFinder) -> bool {
         let is_synced = self.synced_sources().iter().any(|folder| self.own_entry(&folder.name) == version.key());
         if !is_synced || !version.is_content() || !self.absent_members().is_empty() {
             return false;
@@ -188,7 +188,7 @@ impl Fs {
         &self,
         version: &Publication,
         mut chunks: Vec<ChunkRef>,
-        finder: &mut HolderFinder,
+        finder: &HolderFinder,
         check: SaveCheck,
     ) -> Witnesses {
         let unknown = |why: p2p_node_store::StoreError| SaveState::Unknown(why.to_string());
@@ -219,7 +219,7 @@ impl Fs {
         &self,
         chunks: &mut Vec<ChunkRef>,
         version: &Publication,
-        finder: &mut HolderFinder,
+        finder: &HolderFinder,
         witnesses: &mut BTreeSet<PeerId>,
     ) {
         let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();

@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use p2p_protocol::{PeerId, catalogue::WriterKind};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 #[test]
 fn patch_reads_like_a_vector_with_the_same_writes() {

@@ -1,6 +1,6 @@
 //! Compares two trees, fetching their nodes as needed, and distinguishes moves from other changes.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, hash::Hash};
 
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
@@ -17,7 +17,7 @@ const MAX_READS: usize = 1 << 25;
 
 /// Compares an old and a new tree, which may have different keys. All methods are cancel-safe.
 pub(crate) struct TreeComparer<'a, S> {
-    sides: [&'a DraftNodes<S>; 2],
+    pub(crate) sides: [&'a DraftNodes<S>; 2],
     /// The number of nodes that may still be read. Exceeding it fails with [`FsError::TooLarge`].
     pub(crate) budget: usize,
 }
@@ -78,9 +78,19 @@ pub async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> 
 /// Removes from `changes` the entries that were deleted at one path and added at another, and returns those pairs of
 /// paths. Among identical entries, a move that keeps the file name is preferred.
 pub(crate) fn take_moves(changes: &mut Vec<PathChange>) -> Vec<(TreePath, TreePath)> {
+    take_moves_by(changes, |root| root)
+}
+
+/// Like [`take_moves`], for entries whose roots have the same `identity`.
+pub(crate) fn take_moves_by<K: Hash + Eq>(
+    changes: &mut Vec<PathChange>,
+    identity: impl Fn(Cid) -> K,
+) -> Vec<(TreePath, TreePath)> {
     let mut moves = Vec::new();
     for keeps_name in [true, false] {
-        let key = |change: &PathChange, link: ChildLink| (link.cid, change.path.last().filter(|_| keeps_name).cloned());
+        let key = |change: &PathChange, link: ChildLink| {
+            (identity(link.cid), change.path.last().filter(|_| keeps_name).cloned())
+        };
         let mut gone: HashMap<_, Vec<usize>> = HashMap::new();
         for (at, change) in changes.iter().enumerate().rev().filter(|(_, change)| change.new.is_none()) {
             change.old.into_iter().for_each(|old| gone.entry(key(change, old)).or_default().push(at));

@@ -15,7 +15,10 @@ use p2p_node_util::{
     boxed, lock,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
 };
-use p2p_protocol::{catalogue::Publication, two_way::VersionVector};
+use p2p_protocol::{
+    catalogue::{Publication, Timeline},
+    two_way::VersionVector,
+};
 use tokio::{
     sync::broadcast::{Receiver, error::RecvError},
     time::Instant,
@@ -159,6 +162,17 @@ impl Fs {
             }
         }
         Ok(heads.is_empty())
+    }
+
+    /// Returns whether a head of `line` has seen every write of `version`, whose state is then no longer needed.
+    pub(crate) async fn is_merged_into_head(&self, line: &Timeline, version: &Publication) -> Result<bool> {
+        let seen = self.vector_of(version).await?;
+        for head in line.heads().filter(|head| head.lineage.has_state) {
+            if self.vector_of(head).await?.covers(&seen) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether the version vectors alone show that there is nothing to merge.

@@ -19,7 +19,7 @@ use p2p_protocol::{
 use super::TwoWayWishes;
 use crate::{
     Durability, Fs, FsError, If, Receipt, Result, Transaction, View,
-    conflicted_copy::{ConflictedCopy, original_name},
+    conflicted_copy::{ConflictedCopy, contested_name, original_name},
     tree::{EditableTree, TreePath, composed_path, join_path},
 };
 
@@ -129,13 +129,14 @@ impl Fs {
         let Some((depth, number)) = deepest else { return Ok(None) };
         let directory = &layout.directories[number];
         let files = layout.files(number);
+        let exists = |name: &str| files.contains_key(name);
         let has_member = |(name, file): &(&String, &ShownFile)| {
             let is_inside = depth + 1 < path.len();
             file.content().links(name).any(|(member, _)| member == path[depth])
                 && (!is_inside || file.content().kind == StateKind::Repository)
         };
         let (named, name) = match files.iter().find(has_member) {
-            Some((shown, file)) => (shown.clone(), original_name(&file.entry().name)),
+            Some((shown, file)) => (shown.clone(), contested_name(&file.entry().name, exists).0),
             None if directory.children.contains_key(&path[depth]) => (path[depth].clone(), path[depth].clone()),
             None => return Ok(None),
         };
@@ -146,12 +147,17 @@ impl Fs {
             let labels = layout.directories[*own].heads().map(|head| label(head.place.dot.writer)).collect();
             sides.push(ConflictSide { name: name.clone(), labels, is_file: false, members: vec![("", root)] });
         }
-        for (shown, file) in files.iter().filter(|(_, file)| original_name(&file.entry().name) == name) {
+        for (shown, file) in &files {
+            let labels = match contested_name(&file.entry().name, exists) {
+                (original, _) if original != name => continue,
+                (_, Some(machine)) => vec![machine.to_owned()],
+                (_, None) => file.entries().iter().map(|entry| label(entry.dot.writer)).collect(),
+            };
             let content = file.content();
             let logs = content.logs.iter().map(|(log, link)| (log.ending(), link.cid));
             sides.push(ConflictSide {
                 name: shown.clone(),
-                labels: file.entries().iter().map(|entry| label(entry.dot.writer)).collect(),
+                labels,
                 is_file: content.kind != StateKind::Repository,
                 members: [("", content.node.cid)].into_iter().chain(logs).collect(),
             });

@@ -12,7 +12,7 @@ use p2p_node_content::{
 };
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
-    Cid, Codec,
+    Chunk, Cid, Codec,
     catalogue::ContentKind,
     dag::{ChildLink, DagLink, DagNode, FileAnnotation, decode},
 };
@@ -74,7 +74,7 @@ impl View {
         Ok(entry)
     }
 
-    fn published(&self) -> i64 {
+    pub(super) fn published(&self) -> i64 {
         (self.tree.head.time_milliseconds / 1000).cast_signed()
     }
 
@@ -147,17 +147,33 @@ impl FsEntry {
     }
 
     async fn read(source: FetchJob, name: String, link: ChildLink, is_unstored: bool, published: i64) -> Result<Self> {
+        if is_unstored || link.cid.codec == Codec::Raw {
+            let mut entry = Self::of_root(source, name, link, None, published)?;
+            if is_unstored {
+                entry.kind = ContentKind::Directory;
+            }
+            return Ok(entry);
+        }
+        let read = ChunkSource::chunk(&source, link.cid, ROOT_BYTES).await;
+        let (root, _) = read.map_err(|why| fetch_error(&name, &why))?;
+        let node = decode(&root).map_err(|why| dag_error(&name, why))?;
+        Self::of_root(source, name, link, Some((&root, &node)), published)
+    }
+
+    /// Describes the entry with this `root`, which is `None` for a raw leaf.
+    pub(super) fn of_root(
+        source: FetchJob,
+        name: String,
+        link: ChildLink,
+        root: Option<(&Chunk, &DagNode)>,
+        published: i64,
+    ) -> Result<Self> {
         let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
         let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
         let mut target = None;
         let mut first_part_bytes = None;
-        if is_unstored {
-            kind = ContentKind::Directory;
-        } else if link.cid.codec != Codec::Raw {
-            let read = ChunkSource::chunk(&source, link.cid, ROOT_BYTES).await;
-            let (root, _) = read.map_err(|why| fetch_error(&name, &why))?;
-            let node = decode(&root).map_err(|why| dag_error(&name, why))?;
-            annotation = FileAnnotation::of(&root).map_err(|why| dag_error(&name, why))?;
+        if let Some((root, node)) = root {
+            annotation = FileAnnotation::of(root).map_err(|why| dag_error(&name, why))?;
             content.size = node.file_size().unwrap_or(0);
             match node {
                 DagNode::File { parts, inline, .. } if parts.len() == 1 && inline.is_empty() => {
@@ -168,7 +184,7 @@ impl FsEntry {
                 DagNode::Directory { .. } | DagNode::Shard { .. } => kind = ContentKind::Directory,
                 DagNode::Symlink { target: stored, .. } => {
                     kind = ContentKind::Symlink;
-                    target = Some(stored);
+                    target = Some(stored.clone());
                 }
             }
         }

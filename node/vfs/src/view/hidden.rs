@@ -3,12 +3,21 @@
 //! The owner does not see hidden files when deciding to share a folder, and a version can still contain a file that was
 //! excluded after it was stored.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use p2p_node_content::{inspect::ResolvedNode, walk::entries::VisitedEntry};
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, is_unlisted};
 use p2p_node_util::boxed;
-use p2p_protocol::{Cid, Codec, catalogue::ContentKind, dag::ChildLink};
+use p2p_protocol::{
+    Cid, Codec,
+    catalogue::ContentKind,
+    dag::{ChildLink, DirectoryEntry},
+};
 use tokio::time::timeout;
 
 use super::{View, ViewedEntry};
@@ -16,9 +25,6 @@ use crate::{FsError, Result, tree::join_path};
 
 /// Time limit for counting the entries that a link omits. The user is waiting for the link.
 const COUNT_TIME: Duration = Duration::from_secs(2);
-const CONCURRENT_READS: usize = 64;
-
-type NamedLinks = Vec<(String, ChildLink)>;
 
 /// The pattern lists that apply inside a directory, each with the depth of its own directory. An earlier list takes
 /// precedence.
@@ -86,19 +92,22 @@ impl ViewedEntry {
         Ok(self)
     }
 
-    /// Splits some of this directory's `links` into the visible and the hidden ones.
-    pub(super) async fn split_hidden(&self, links: NamedLinks) -> Result<(NamedLinks, NamedLinks)> {
+    /// Splits some of this directory's `links` into the visible and the hidden ones. Fails if a rule applies only to
+    /// directories, and an entry that it matches cannot be read.
+    #[boxed]
+    pub async fn split_hidden(&self, links: Vec<DirectoryEntry>) -> Result<(Vec<DirectoryEntry>, Vec<DirectoryEntry>)> {
         let Some(hiding) = &self.hiding else { return Ok((links, Vec::new())) };
         let (mut visible, mut hidden) = (Vec::new(), Vec::new());
-        for (name, link) in links {
-            let mut is_hidden = hiding.hides(&self.path, &name, false);
-            if link.cid.codec != Codec::Raw
-                && is_hidden != hiding.hides(&self.path, &name, true)
-                && self.view.describe(name.clone(), link).await?.is_directory()
+        for link in links {
+            let DirectoryEntry { ref name, cid, tsize } = link;
+            let mut is_hidden = hiding.hides(&self.path, name, false);
+            if cid.codec != Codec::Raw
+                && is_hidden != hiding.hides(&self.path, name, true)
+                && self.view.describe(name.clone(), ChildLink { cid, tsize }).await?.is_directory()
             {
                 is_hidden = !is_hidden;
             }
-            if is_hidden { &mut hidden } else { &mut visible }.push((name, link));
+            if is_hidden { &mut hidden } else { &mut visible }.push(link);
         }
         Ok((visible, hidden))
     }
@@ -107,10 +116,12 @@ impl ViewedEntry {
         let mut found = self.clone();
         for name in inside {
             let path = [&found.path, std::slice::from_ref(name)].concat();
-            let link = self.view.link(&path).await?.map(|link| (name.clone(), link));
+            let link = self.view.link(&path).await?;
+            let link = link.map(|ChildLink { cid, tsize }| DirectoryEntry { name: name.clone(), cid, tsize });
             let visible = found.split_hidden(Vec::from_iter(link)).await?.0.pop();
-            let (name, link) = visible.ok_or_else(|| FsError::NotFound(join_path(&self.view.tree().name, &path)))?;
-            found = found.child(name, link).await?;
+            let DirectoryEntry { name, cid, tsize } =
+                visible.ok_or_else(|| FsError::NotFound(join_path(&self.view.tree().name, &path)))?;
+            found = found.child(name, ChildLink { cid, tsize }).await?;
         }
         Ok(found)
     }
@@ -119,24 +130,56 @@ impl ViewedEntry {
     #[boxed]
     pub async fn omitted(&self) -> OmittedEntries {
         let mut omitted = OmittedEntries::default();
+        let mut example_depth = usize::MAX;
         let walk = async {
-            let mut unread = std::collections::VecDeque::from([self.clone()]);
-            while let Some(folder) = unread.pop_front().filter(|folder| folder.entry.is_directory()) {
-                let (mut visible, hidden) = folder.split_hidden(folder.all_links().await?).await?;
-                if let Some(name) = hidden.iter().map(|(name, _)| name).min().filter(|_| omitted.count == 0) {
-                    omitted.example = [&folder.path[self.path.len()..], std::slice::from_ref(name)].concat().join("/");
-                }
-                omitted.count += hidden.len() as u64;
-                visible.retain(|(_, link)| link.cid.codec != Codec::Raw);
-                let children = stream::iter(visible).map(|(name, link)| folder.child(name, link));
-                let mut children = children.buffered(CONCURRENT_READS).boxed();
-                while let Some(child) = children.try_next().await? {
-                    unread.extend(Some(child).filter(|child| child.entry.is_directory()));
+            let mut visits = self.view.fs.walker().entries(vec![self.walk_top(SearchedFolder::new(self.clone()))]);
+            while let Some(visit) = visits.try_next().await? {
+                let folder = visit.entry?;
+                let Some((count, first)) = folder.hidden.get() else { continue };
+                omitted.count += count;
+                if visit.depth < example_depth {
+                    example_depth = visit.depth;
+                    let inside = &folder.viewed.path[self.path.len()..];
+                    omitted.example = [inside, std::slice::from_ref(first)].concat().join("/");
                 }
             }
             Result::<()>::Ok(())
         };
         let is_complete = matches!(timeout(COUNT_TIME, walk).await, Ok(Ok(())));
         OmittedEntries { is_complete, ..omitted }
+    }
+}
+
+/// An entry in the search for hidden entries.
+struct SearchedFolder {
+    viewed: ViewedEntry,
+    /// The number of its hidden entries and the name of the first, if it has any.
+    hidden: OnceLock<(u64, String)>,
+}
+
+impl SearchedFolder {
+    fn new(viewed: ViewedEntry) -> Self {
+        Self { viewed, hidden: OnceLock::new() }
+    }
+}
+
+impl VisitedEntry for SearchedFolder {
+    type Error = FsError;
+
+    async fn child(&self, link: &DirectoryEntry, root: Option<&ResolvedNode>) -> Result<Self> {
+        self.viewed.walked_child(link, root).await.map(Self::new)
+    }
+
+    fn is_opened(&self) -> bool {
+        self.viewed.entry.is_directory()
+    }
+
+    async fn select(&self, links: Vec<DirectoryEntry>) -> Result<Vec<DirectoryEntry>> {
+        let (mut visible, hidden) = self.viewed.split_hidden(links).await?;
+        if let Some(first) = hidden.first() {
+            self.hidden.get_or_init(|| (hidden.len() as u64, first.name.clone()));
+        }
+        visible.retain(|link| link.cid.codec != Codec::Raw);
+        Ok(visible)
     }
 }

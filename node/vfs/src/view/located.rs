@@ -1,12 +1,15 @@
 //! Resolves references to entries with their version and path. A reader can navigate down from such an entry, but never
 //! up.
 
-use p2p_node_content::inspect::{ReadError, entries_in_parallel, file_name};
+use p2p_node_content::{
+    inspect::{ReadError, ResolvedNode, entries_in_parallel, file_name},
+    walk::entries::WalkTop,
+};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
-    dag::ChildLink,
+    dag::{ChildLink, DirectoryEntry},
 };
 
 use super::{FsEntry, View, hidden::HidingRules};
@@ -102,13 +105,10 @@ impl ViewedEntry {
     /// Returns the names and links in this directory, in no particular order. Fails if it cannot be read.
     #[boxed]
     pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
-        Ok(self.split_hidden(self.all_links().await?).await?.0)
-    }
-
-    pub(super) async fn all_links(&self) -> Result<Vec<(String, ChildLink)>> {
         let directory = self.entry.resolve().await?;
         let entries = entries_in_parallel(&directory, &self.view.fs.deps.tasks).await?;
-        Ok(entries.into_iter().map(|entry| (entry.name, ChildLink { cid: entry.cid, tsize: entry.tsize })).collect())
+        let (visible, _) = self.split_hidden(entries).await?;
+        Ok(visible.into_iter().map(|entry| (entry.name, ChildLink { cid: entry.cid, tsize: entry.tsize })).collect())
     }
 
     /// Returns the entry that one of its [`links`](Self::links) leads to. Fails if that cannot be read.
@@ -117,6 +117,28 @@ impl ViewedEntry {
         let path = [&self.path, std::slice::from_ref(&name)].concat();
         let entry = self.view.describe(name, link).await?;
         Self { view: self.view.clone(), path, entry, hiding: self.hiding.clone() }.with_own_patterns().await
+    }
+
+    /// Like [`child`](Self::child), for a walk that has already read the entry's `root`. Fails if the patterns of a
+    /// shared folder cannot be read.
+    #[boxed]
+    pub async fn walked_child(&self, link: &DirectoryEntry, root: Option<&ResolvedNode>) -> Result<Self> {
+        let DirectoryEntry { name, cid, tsize } = link.clone();
+        let path = [&self.path, std::slice::from_ref(&name)].concat();
+        let root = root.map(|root| (&root.chunk, root.node()));
+        let entry =
+            FsEntry::of_root(self.view.source.clone(), name, ChildLink { cid, tsize }, root, self.view.published())?;
+        Self { view: self.view.clone(), path, entry, hiding: self.hiding.clone() }.with_own_patterns().await
+    }
+
+    /// Returns the start of a walk at this entry, which the walk's consumer knows as `entry`.
+    pub fn walk_top<E>(&self, entry: E) -> WalkTop<E> {
+        let ChildLink { cid, tsize } = self.entry.link;
+        WalkTop {
+            entry,
+            link: DirectoryEntry { name: self.entry.name.clone(), cid, tsize },
+            source: self.view.source.clone(),
+        }
     }
 
     /// Returns the error with which a command would refuse to change this entry, or `None` if it can be changed.

@@ -1,19 +1,17 @@
-//! Walks a whole version together with its attribute tree, without caching the directories it has visited.
+//! Describes the entries of a version together with its attribute tree, without caching directories.
 
+use p2p_node_content::inspect::ResolvedNode;
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
 use p2p_node_content::attributes::{AttributeNode, AttributePlace};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::Publication,
-    dag::{ChildLink, EntryAttributes},
+    dag::{ChildLink, DirectoryEntry, EntryAttributes},
 };
 
 use super::{FsEntry, ViewedEntry};
 use crate::{Fs, FsError, Result};
-
-const CONCURRENT_READS: usize = 64;
 
 /// A file, directory or symbolic link with its owner, hard links and extended attributes. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -82,28 +80,22 @@ impl WalkedEntry {
             return None;
         }
         let link = ChildLink { cid: lineage.attributes?, tsize: 0 };
-        Some(self.describe(vec![("its state".to_owned(), link)]).await.pop()?.1)
+        Some(match self.viewed.child("its state".to_owned(), link).await {
+            Ok(viewed) => Ok(Self::read(viewed, None).await),
+            Err(why) => Err(why),
+        })
     }
 
-    /// Returns the names and links in this directory, sorted by name. Fails if it cannot be read.
+    /// Describes an entry of this directory, whose `root` a walk has read. Fails if that is malformed.
     #[boxed]
-    pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
-        let mut links = self.viewed.links().await?;
-        links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        Ok(links)
+    pub async fn child(&self, link: &DirectoryEntry, root: Option<&ResolvedNode>) -> Result<Self> {
+        let place = self.attributes.as_ref().map(|node| node.child(&link.name));
+        Ok(Self::read(self.viewed.walked_child(link, root).await?, place).await)
     }
 
-    /// Returns the entries for some of this directory's [`links`](Self::links), in the same order.
-    #[boxed]
-    pub async fn describe(&self, links: Vec<(String, ChildLink)>) -> Vec<(String, Result<Self>)> {
-        let describe = |(name, link): (String, ChildLink)| async move {
-            let place = self.attributes.as_ref().map(|node| node.child(&name));
-            match self.viewed.child(name.clone(), link).await {
-                Ok(viewed) => (name, Ok(Self::read(viewed, place).await)),
-                Err(why) => (name, Err(why)),
-            }
-        };
-        stream::iter(links).map(describe).buffered(CONCURRENT_READS).collect().await
+    /// Returns the entry with its version and path.
+    pub fn viewed(&self) -> &ViewedEntry {
+        &self.viewed
     }
 
     /// Returns the entry at the relative path `inside`. Fails if it does not exist or cannot be read.

@@ -271,7 +271,8 @@ impl SharedName {
         // had. The new version must not replace that content.
         if let Some((publisher, number)) = base.versions.iter_mut().max_by_key(|(_, number)| **number)
             && self.versions().any(|other| {
-                other.version == *number && *publisher == (&other.publisher).into() && other.root != base.root
+                let is_other_content = other.root != base.root && other.lineage.revision.is_none();
+                other.version == *number && *publisher == (&other.publisher).into() && is_other_content
             })
         {
             *number -= 1;
@@ -332,6 +333,7 @@ impl SharedName {
         // favour of the attribute tree and the replaced heads.
         lineage.attributes = content.lineage.attributes;
         lineage.has_state = content.lineage.has_state;
+        lineage.revision = None;
         let terms = lineage.terms.take();
         let terms_bytes = terms.as_ref().map_or(0, |terms| terms.encode().len());
         if lineage.encode_items().len() + terms_bytes > MAX_LINEAGE_BYTES {

@@ -357,7 +357,7 @@ fn longest_publication_has_max_signed_bytes() {
     let (chunks, listing) = (8, ChunkListing::Inline(entries(publication(1).root, 8)));
     let texts = ("n".repeat(255), "l".repeat(255));
     let longest = Publication { name: Some(texts.0), label: texts.1, chunks, listing, ..publication(1) };
-    let sign = |bytes: usize| SignedPublication::sign_extended(&keypair(1), "main", longest.clone(), &vec![7; bytes]);
+    let sign = |bytes: usize| SignedPublication::sign_extended(&keypair(1), "main", longest.clone(), &vec![99; bytes]);
     let signed = sign(MAX_EXTENSION_BYTES).expect("it is valid");
     assert_eq!(signed.bytes().len(), MAX_SIGNED_BYTES);
     const { assert!(MAX_SIGNED_BYTES <= MAX_ENTRY_BYTES) };

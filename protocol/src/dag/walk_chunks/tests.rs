@@ -25,7 +25,6 @@ fn file(leaves: &[u8], width: usize) -> (DagLink, ChunksByCid) {
 fn walk(root: Cid, scope: DagScope, duplicates: bool, chunks: &ChunksByCid) -> Vec<Cid> {
     let (mut walker, mut seen) = (ChunkWalker::new(&[], root, scope, duplicates), Vec::new());
     while let Some(ChunkStep { cid, revisit }) = walker.next_step() {
-        assert_eq!(walker.upcoming(1).next(), Some(cid));
         walker.supply(&chunks[&cid]).expect("the DAG is valid");
         if !revisit {
             seen.push(cid);

@@ -46,6 +46,7 @@ const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
 const CHUNK: u8 = 0x11;
 const MISSING: u8 = 0x12;
+const SEEK: u8 = 0x14;
 const HAVE: u8 = 0x20;
 const HOLDINGS: u8 = 0x21;
 const OFFER: u8 = 0x30;
@@ -82,7 +83,8 @@ pub(super) async fn serve_transfer(mut stream: Stream, tactic: Tactic, chunks: &
                 let rows: Vec<u8> = rows.collect();
                 stream.write_all(&frame(HOLDINGS, request, &rows)).await?;
             }
-            WANT => {
+            // The flag after the hash of a `SEEK` is ignored.
+            WANT | SEEK => {
                 for (index, hash) in body.as_chunks::<34>().0.iter().enumerate() {
                     let request = request.wrapping_add(index as u32);
                     match chunks.get(hash) {

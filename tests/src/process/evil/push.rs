@@ -34,8 +34,8 @@ impl EvilPeer {
         // The response is the stream's accept byte and one count per frame.
         const PREFIX_BYTES: usize = 1;
         let responses = self.exchange(to, "catalogue", requests, PREFIX_BYTES + 11 * request as usize, PUSH_TIMEOUT);
-        let kept = responses.get(PREFIX_BYTES..).unwrap_or_default().chunks_exact(11);
-        let taken = |frame: &[u8]| match CatalogueSyncFrame::decode(frame[0], Bytes::copy_from_slice(&frame[9..])) {
+        let kept = responses.get(PREFIX_BYTES..).unwrap_or_default().as_chunks().0.iter();
+        let taken = |frame: &[u8; 11]| match CatalogueSyncFrame::decode(frame[0], Bytes::copy_from_slice(&frame[9..])) {
             Ok(CatalogueSyncFrame::Taken(count)) => u64::from(count),
             other => panic!("expected a count of accepted entries, got {other:?}"),
         };

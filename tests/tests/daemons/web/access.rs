@@ -204,6 +204,11 @@ fn only_a_browser_on_the_machine_syncs_its_folders() {
     let proxied = [("Content-Type", "application/json"), ("X-Forwarded-For", "127.0.0.9")];
     assert_eq!(client.request("POST", "/api/v1/folder-start", &proxied, start.to_string().as_bytes()).status, 403);
     assert_eq!(client.request("POST", "/api/v1/setting", &proxied, br#"{"phone_access":true}"#).status, 403);
+    for (key, headers) in [("trash-period", &proxied[..]), ("alert-url", &proxied), ("on-alert", &proxied[..1])] {
+        let refusal =
+            client.request("POST", "/api/v1/settings-form", headers, json!({ key: "" }).to_string().as_bytes());
+        assert!(refusal.status == 400 && refusal.json_lines()[0]["fields"][key].is_string(), "{key}");
+    }
     assert_eq!(client.post("folder-start", &start)[0]["state"], "in_step");
     assert!(text(&client.browse("work")["refusal"]).contains(utf8(work.path())));
     assert_eq!(client.request("PUT", "/api/v1/uploads/1?into=work&path=b&size=1", &[], b"b").status, 403);

@@ -16,12 +16,14 @@ use p2p_tests::process::{CommandOutput, TIMEOUT, UserHome, tree, utf8, wait::che
 use super::{
     MIB, assert_same, back_up, founder, judge, quick_repository, restic,
     servers::{Server, with_rclone},
+    snapshots,
 };
 
 pub fn trials() -> Vec<Trial> {
     vec![
         with_rclone("kill_at_each_request_of_a_run_leaves_a_whole_snapshot", killed_runs),
         with_rclone("kill_at_each_request_of_a_prune_leaves_a_whole_snapshot", killed_prunes),
+        with_rclone("kill_at_each_request_of_an_erasure_loses_no_snapshot", killed_erasures),
         with_rclone("restore_that_is_killed_goes_on_where_it_was", killed_restore),
         with_rclone("outage_that_reads_as_404_drops_no_name_and_is_no_damage", outage),
     ]
@@ -180,6 +182,31 @@ fn killed_runs() -> Result<(), String> {
         assert!((number - 1..=number).contains(&restored_count(&home)), "request {number}");
         home.run("backup run usb").ok();
     }
+    judge(&home, "served");
+    Ok(())
+}
+
+fn killed_erasures() -> Result<(), String> {
+    let (mut home, server) = start();
+    for number in 1.. {
+        home.shell(&format!("echo {number} >files/count; echo secret-{number} >files/passport"));
+        for line in ["add --name files files", "backup run usb"] {
+            home.run(line).ok();
+        }
+        let before = snapshots(&home, "served").len();
+        let is_killed = server.kill_at(number, &mut home, &["erase", "files/passport", "--yes"]);
+        wait_until("the job has resumed", TIMEOUT, || {
+            let waits = home.text("erase");
+            check(waits.contains("grace period") && !waits.contains("backup"), waits)
+        });
+        assert_eq!(snapshots(&home, "served").len(), before + 1, "request {number}");
+        assert_eq!(restored_count(&home), number);
+        if !is_killed {
+            assert!(number > 8, "an erasure has only {number} requests");
+            break;
+        }
+    }
+    assert!(!super::erase::decrypted(&home, "served").contains("secret-"));
     judge(&home, "served");
     Ok(())
 }

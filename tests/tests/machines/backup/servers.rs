@@ -21,7 +21,7 @@ pub fn trials() -> Vec<Trial> {
         with_rclone("rest_server_gets_it_and_its_login_stays_secret", rest_server),
         with_rclone("first_run_goes_on_after_kills_and_keeps_a_prune_out", slow_run),
         with_rclone("version_that_is_removed_during_a_run_is_written_whole", removed_version),
-        trial("friend_who_refuses_deletions_gets_it_and_the_own_network_does_not", friend),
+        trial("network_that_refuses_deletions_gets_it_and_the_own_network_does_not", other_network),
         trial_with("backup::bucket_gets_it_through_rclone", &["restic", "python3", "rclone", "weed"], bucket),
     ]
 }
@@ -82,7 +82,7 @@ fn rest_server() -> Result<(), String> {
     drop(server);
     let away = home.run("backup run usb").expect_code(1).stderr;
     assert!(away.contains("cannot be used now"), "{away}");
-    // Over HTTP, a browser can read the backup's status, but cannot run any command that could reveal a secret.
+    // A browser can read the backup's status and run it, but is shown no secret.
     let browser = DriveClient::new(&home.node);
     let bearer = format!("Bearer {}", browser.password);
     let headers = [("Authorization", &*bearer), ("Content-Type", "application/json")];
@@ -90,10 +90,9 @@ fn rest_server() -> Result<(), String> {
         |command: &str, body: &[u8]| request(browser.address, "POST", &format!("/api/v1/{command}"), &headers, body);
     let shown = ask("status", b"{}").text();
     assert!(shown.contains(r#""name":"usb""#), "{shown}");
-    for command in ["backup-add", "backup-rm"] {
-        assert_eq!(ask(command, br#"{"name":"usb"}"#).status, 404, "{command}");
-    }
-    let all = [wrong, away, shown, home.node.log(), home.text("status --json"), home.text("backup")].concat();
+    let failed = ask("backup-run", br#"{"name":"usb"}"#).text();
+    assert!(failed.contains("cannot be used now"), "{failed}");
+    let all = [wrong, away, shown, failed, home.node.log(), home.text("status --json"), home.text("backup")].concat();
     assert!(!["Fword", "/word", "Fwrong", "secret"].iter().any(|secret| all.contains(secret)), "{all}");
     Ok(())
 }
@@ -151,7 +150,7 @@ fn removed_version() -> Result<(), String> {
     Ok(())
 }
 
-fn friend() -> Result<(), String> {
+fn other_network() -> Result<(), String> {
     let home = with_sample(NODE.daemon());
     let own = home.run(&format!("backup add usb {}", DriveClient::new(&home.node).repository("own")));
     assert!(own.expect_code(6).stderr.contains("is inside this network"));
@@ -163,7 +162,9 @@ fn friend() -> Result<(), String> {
     home.run("backup run usb").ok();
     assert!(home.run("backup prune usb").expect_code(6).stderr.contains("refuses deletions"));
     assert_eq!(home.fields("backup", &["state"]), ["ok"]);
-    assert_eq!(snapshots(&home, &address).len(), 3);
+    assert_eq!(snapshots(&home, &address).len(), 2);
+    // The refused command has left a repository behind, which is marked as the backup of a p2p-node.
+    assert_eq!(home.fields("backup", &["other_backups"]), [r#"["own"]"#]);
     judge(&home, &address);
     Ok(())
 }

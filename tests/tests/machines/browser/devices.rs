@@ -179,14 +179,10 @@ fn settings() {
     browser.wait_for_text("#reach", "On: ");
     assert!(is_open());
 
-    browser.click("#reach button", "Set an address");
-    browser.press(&format!("{}/topic", webhook.address));
-    browser.click("dialog button", "Save");
-    browser.wait_for_text("dialog", "begins with https://");
-    browser.assert_accessible("alert address");
-    browser.run("const input = document.querySelector('dialog input'); input.value = ` http://${input.value} `");
-    browser.click("dialog button", "Save");
-    browser.wait_for_text("#reach", "Alerts are posted to");
+    super::settings::save(&browser, "alert-url", &format!("{}/topic", webhook.address));
+    browser.wait_for_text("#about-alert-url", "begins with https://");
+    super::settings::save(&browser, "alert-url", &format!(" http://{}/topic ", webhook.address));
+    browser.wait_for_text("#notice", "The settings are saved");
     browser.assert_accessible("phones and alerts");
     assert_eq!(
         saved(),
@@ -211,7 +207,9 @@ fn settings() {
     browser.run("document.querySelector('dialog input').value = ''");
     browser.click("dialog button", "Save");
     browser.wait_for_text("#reach", "Not set.");
-    for (verb, state) in [("Remove", "None."), ("Use plain HTTP", "Not in use."), ("Turn off", "Off: ")] {
+    super::settings::save(&browser, "alert-url", "");
+    browser.wait_for_text("#notice", "The settings are saved");
+    for (verb, state) in [("Use plain HTTP", "Not in use."), ("Turn off", "Off: ")] {
         browser.click("#reach button", verb);
         browser.click("dialog button", verb);
         browser.wait_for_text("#reach", state);

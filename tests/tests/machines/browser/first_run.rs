@@ -46,6 +46,10 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     browser.paste("[name=path]", "no/full/path");
     browser.click("button", "Done");
     browser.wait_for_text(".first-run [role=alert]", "is not a full path");
+    browser.paste("[name=path]", "~/Docments");
+    browser.click("button", "Done");
+    browser.wait_for_text(".first-run [role=alert]", "Cannot open");
+    assert!(!desk.path("Docments").exists());
     browser.paste("[name=path]", "");
     browser.click("button", "Done");
     browser.wait_for_text(".row", "Documents");

@@ -5,7 +5,7 @@ use std::fs;
 use axum::{Router, http::HeaderMap};
 use p2p_tests::{
     browser::Browser,
-    process::{ScratchDir, text, utf8},
+    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
 };
 use serde_json::json;
 
@@ -61,7 +61,18 @@ fn own_folder(home: &NasDashboard) {
     fs::remove_dir_all(home.work.join("home/docs/old")).expect("remove dir");
     browser.wait_for_text("#synced", "25 files vanished");
     home.assert_usable("folders that need attention");
+    assert_eq!(browser.run("return document.querySelector('#synced button').textContent"), "Restore");
+    home.write("home/docs/old/3", "edited meanwhile");
+    browser.click("#synced button", "Restore");
+    browser.wait_for_text("#notice", "docs is up to date.");
+    let read = |number| fs::read_to_string(home.work.join(format!("home/docs/old/{number}"))).expect("it is back");
+    assert_eq!([read(3), read(24)], ["edited meanwhile", "text"]);
+    wait_until("the question is gone", TIMEOUT, || check(!has_button(browser, "Delete them"), "it is shown"));
+    fs::remove_dir_all(home.work.join("home/docs/old")).expect("remove dir");
     browser.click("#synced button", "Delete them");
+    browser.wait_for_text("dialog", "25 files vanished");
+    assert!(home.cluster[NAS].run(["cat", "docs/old/0"]).ok().text().contains("text"), "one click deletes nothing");
+    browser.click("dialog button", "Delete them");
     home.cluster[LAPTOP].wait_for_file("docs/old/0", None);
     browser.click("nav a", "Trash");
     browser.wait_for_text("#removed li", "To recover it, download it.");

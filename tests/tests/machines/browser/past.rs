@@ -51,20 +51,20 @@ impl NasDashboard {
     }
 
     /// Writes a file, and adds the first component of its path under `name`.
-    fn add(&self, machine: usize, name: &str, path: &str, content: &str) {
+    pub(super) fn add(&self, machine: usize, name: &str, path: &str, content: &str) {
         self.write(path, content);
         let top = self.work.join(path.split('/').next().expect("a name"));
         self.cluster[machine].json(["add", "--name", name, utf8(&top)]);
     }
 
     #[track_caller]
-    fn read(&self, reference: &str) -> String {
+    pub(super) fn read(&self, reference: &str) -> String {
         self.cluster[NAS].run(["cat", reference]).ok().text().trim().to_owned()
     }
 
     /// Waits until the list of all files, or the open folder, shows exactly these names.
     #[track_caller]
-    fn wait_for_names(&self, names: &[&str]) {
+    pub(super) fn wait_for_names(&self, names: &[&str]) {
         self.browser.wait("no dialog is open", "!document.querySelector('dialog')");
         let shown = "[...document.querySelectorAll('.row')]
             .filter((row) => row.checkVisibility()).map((row) => row.dataset.name)";
@@ -83,7 +83,7 @@ impl NasDashboard {
 
     /// Clicks Undo in the notice that says `done`, and waits for a notice that says `undone`.
     #[track_caller]
-    fn undo(&self, done: &str, undone: &str) {
+    pub(super) fn undo(&self, done: &str, undone: &str) {
         self.browser.wait_for_text("#notice", done);
         self.browser.click("#notice button", "Undo");
         self.browser.wait_for_text("#notice", undone);
@@ -144,7 +144,7 @@ fn conflicting_versions(home: &NasDashboard) {
 }
 
 /// Makes conflicting changes on both machines to two text files and a database in the two-way folder `lists`.
-fn edit_apart(home: &NasDashboard) {
+pub(super) fn edit_apart(home: &NasDashboard) {
     let sync = |machine: usize, option: &str| {
         let folder = home.work.join(format!("{machine}/lists"));
         home.cluster[machine].json(["sync", option, utf8(&folder)]);
@@ -262,6 +262,12 @@ fn conflicting_files(home: &NasDashboard) {
     home.undo("Kept shop.txt", "Restored all versions of shop.txt");
     assert_ne!(home.read("lists/shop.txt"), copy_text);
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 4);
+    for machine in ["nas", "laptop"] {
+        browser.wait_for_text(&format!("[aria-label='lists / shop.txt'] [aria-label='From {machine}']"), "bread");
+    }
+    browser.click(&format!("{copy} button"), "Keep this one");
+    browser.wait_for_text("#conflicts", "No conflicts.");
+    assert_eq!(home.read("lists/shop.txt"), copy_text);
 }
 
 /// Checks that two unrelated folders with the same name stay separate, even after one machine has written to both.

@@ -25,6 +25,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
         ("file_can_be_uploaded_and_removed_and_folders_can_be_dropped", upload_and_remove),
         ("upload_asks_about_a_taken_name_or_keeps_both", taken_names),
         ("upload_resumes_in_mid_file_and_outlasts_a_restart", resume),
+        ("upload_follows_its_folder_through_a_rename", renamed_folder),
         ("hundreds_of_photos_outlast_broken_connections", photos),
     ]
 }
@@ -292,4 +293,22 @@ fn photos() {
     // The versions are the empty folder, the first five photos, and the remaining photos. A slow machine publishes one
     // more version after a minute.
     assert!(home.count("history", "Photos") <= 4);
+}
+
+fn renamed_folder() {
+    for (from, to) in [("Trips/2025", "Trips/Rome"), ("Trips", "Travel")] {
+        let home = Uploader::start(1);
+        let files = [1, 2, 3, 4, 5].map(|seed| home.write(&format!("film {seed}"), tree::seeded_bytes(seed, 600_000)));
+        home.cluster[0].json(["mkdir", "--parents", "Trips/2025"]);
+        home.browser.run("location.hash = '#content/Trips/2025'");
+        home.browser.wait_for_text("#entry", "This folder is empty.");
+        home.control_connection();
+        home.upload_partly(&files);
+        home.cluster[0].json_lines(["mv", from, to]);
+        home.reconnect();
+        home.browser.wait_for_text("#uploads .done", "5 of 5 files");
+        let folder = "Trips/2025".replace(from, to);
+        assert_eq!(home.count("ls", &folder), 5);
+        home.cluster[0].run(["ls", from]).expect_code(4);
+    }
 }

@@ -11,7 +11,7 @@ use p2p_tests::process::{
     wait::{check, sleep_random},
     wait_until,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use rustix::process::Signal;
 
 use super::{GuestBench, NODE, end};

@@ -96,7 +96,7 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     let mut home = with_docs(1).await;
     let [old, new] =
         ["old.example", "new.example"].map(|name| rcgen::generate_simple_self_signed([name.into()]).unwrap());
-    let key = home.write(NAS, "key.pem", &old.key_pair.serialize_pem());
+    let key = home.write(NAS, "key.pem", &old.signing_key.serialize_pem());
     home.machines.settings(NAS).https = true;
     let chain = home.write(NAS, "chain.pem", &old.cert.pem());
     home.machines.settings(NAS).https_cert = Some(chain);
@@ -104,7 +104,7 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     home.restart_with(NAS, |_| {}).await;
     let https = home.on(NAS).library.https().expect("it is on").clone();
     home.write(NAS, "chain.pem", &new.cert.pem());
-    let finish = |_: &Act| https.names("old.example") && fs::write(&key, new.key_pair.serialize_pem()).is_ok();
+    let finish = |_: &Act| https.names("old.example") && fs::write(&key, new.signing_key.serialize_pem()).is_ok();
     let finding = user(&mut home, NAS).by_hand(finish).within(8 * MOMENT).cure(FindingKind::CertificateUnfit).await;
     assert!(finding.report.summary.contains("does not match") && https.names("new.example"));
 }

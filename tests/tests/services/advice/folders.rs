@@ -52,7 +52,8 @@ async fn a_missing_folder() {
 
 #[tokio::test(start_paused = true)]
 async fn many_vanished_files() {
-    for (command, choice) in [(ONE_WAY, "--confirm"), (TWO_WAY, "--confirm"), (TWO_WAY, "--undo")] {
+    for (command, choice) in [(ONE_WAY, "--confirm"), (ONE_WAY, "--undo"), (TWO_WAY, "--confirm"), (TWO_WAY, "--undo")]
+    {
         let mut home = with_mail(command, 120).await;
         for number in 1..120 {
             fs::remove_file(home.machines.home(DESK, &format!("mail/{number}"))).expect("it is there");

@@ -52,3 +52,16 @@ async fn a_write_whose_folder_has_become_a_file() {
     home.machines.start(PI).await;
     user(&mut home, PI).cure(FindingKind::WriteAstray).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_is_confirmed_and_finishes_without_a_machine_that_has_left() {
+    let mut home = Household::found_with(3, |settings| settings.trash_period = Duration::from_secs(86_400)).await;
+    home.save(NAS, "docs", "first text").await;
+    home.put(NAS, "docs/passport", "a secret").await;
+    home.machines.kill(PI).await;
+    run(&mut home, DESK, "erase docs/passport").await;
+    user(&mut home, NAS).losing("passport").cure(FindingKind::ErasureRequested).await;
+    let recovery = home.machines.recovery_file();
+    run(&mut home, NAS, &format!("network forget pi --recovery-file {}", recovery.display())).await;
+    user(&mut home, DESK).without(PI).cure(FindingKind::NotErased).await;
+}

@@ -36,11 +36,13 @@ fn promise_of(command: &str) -> Option<Promise> {
         "copies" => Promise::Edits(&["copies notes 3"]),
         "release" => Promise::Edits(&["release backed-up"]),
         "forget" => Promise::Edits(&["forget notes --before now"]),
+        "erase" => Promise::Edits(&["erase notes/text"]),
         "import" => Promise::Edits(&["import ~/notes.car --name imported"]),
         "conflicts" => Promise::Edits(&["conflicts docs/a --keep-both"]),
         "network forget" | "network rotate" | "web" => Promise::Revokes,
         "network create" | "network join" | "network new-identity" => Promise::Outside,
         "backup add" | "backup prune" | "backup rm" | "backup restore" => Promise::Outside,
+        "friend add" | "friend relay" | "friend rewind" | "friend rm" => Promise::Outside,
         "get" | "cat" | "export" | "ls" | "find" | "stat" | "history" | "diff" | "du" | "watch" | "peers" | "open"
         | "connect" | "daemon" | "mount" | "pin" | "unpin" | "gc" | "verify" | "completions" | "network show"
         | "network code" | "backup verify" | "service install" | "service uninstall" => Promise::NoChange,

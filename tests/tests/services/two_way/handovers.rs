@@ -41,7 +41,7 @@ async fn prune(home: &mut Household, [first, second]: [Machine; 2]) {
 /// Returns the contents that `history` lists for a file, each of which must be readable.
 async fn contents(home: &Household, name: &str, path: &str) -> Vec<String> {
     let client = home.on(NAS);
-    let (_, versions) = client.library.fs().past().path_history(&format!("{name}/{path}")).await.expect("it existed");
+    let versions = client.library.fs().past().path_history(&format!("{name}/{path}")).await.expect("it existed");
     let mut contents = Vec::new();
     for listed in versions {
         let text = client.cat(&format!("{name}@{}/{path}", listed.version.version)).await;

@@ -4,13 +4,12 @@ use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{Fs, FsError};
 use p2p_protocol::catalogue::Publication;
 use tokio::sync::watch::Sender;
-use zeroize::Zeroizing;
 
 use crate::{
     bridge::RuntimeBridge,
     error::Result,
     operations::deps::BackupDeps,
-    repository::{blobs::BlobReader, snapshot::SnapshotList},
+    repository::{blobs::BlobReader, keys::RepositorySecrets, snapshot::SnapshotList},
     storage::target::BackupTarget,
 };
 
@@ -21,8 +20,8 @@ pub struct BackupRestoreOptions {
     pub target: BackupTarget,
     /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     pub certificates: Option<String>,
-    /// The repository's password.
-    pub password: Zeroizing<String>,
+    /// What opens the repository.
+    pub secrets: RepositorySecrets,
     /// If set, snapshots later than this time, in Unix seconds, are ignored.
     pub at: Option<i64>,
     /// The names to restore. An empty list means all names.

@@ -124,7 +124,7 @@ impl BackupRestore<'_> {
     fn is_empty(&self, version: Publication) -> Result<bool> {
         self.ask(|fs| async move {
             let top = fs.walk(version).await?;
-            Ok(top.entry().kind == ContentKind::Directory && top.links().await?.is_empty())
+            Ok(top.entry().kind == ContentKind::Directory && top.viewed().links().await?.is_empty())
         })
     }
 }

@@ -198,8 +198,7 @@ impl BackupRestore<'_> {
 
     /// Searches a whole snapshot by content stamp, to fill the gaps of entries that were moved after it was taken.
     fn fill_moved(&self, top: Option<TreeId>, gaps: &mut [OpenGap], rebuilder: &mut ChunkRebuilder<'_>) -> Result<()> {
-        let mut wanted: HashMap<_, _> =
-            gaps.iter_mut().map(|it| (Some(content_stamp(&it.gap.content, 0)), it)).collect();
+        let mut wanted: HashMap<_, _> = gaps.iter_mut().map(|it| (Some(content_stamp(&it.gap.content)), it)).collect();
         let mut unread = Vec::from_iter(top);
         while !wanted.is_empty()
             && let Some(tree) = unread.pop()

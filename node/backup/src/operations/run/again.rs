@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rustic_core::{TreeId, repofile::SnapshotFile};
 
-use super::{BackupRun, DueVersion, RunOutcome, source::PassFindings};
+use super::{BackupRun, DueVersion, RunOutcome, reading::PassFindings};
 use crate::{
     error::Result,
     operations::{
@@ -22,8 +22,7 @@ use crate::{
 
 pub(super) struct BrokenSnapshot {
     pub(super) snapshot: VersionSnapshot,
-    /// The parent trees for the repair pass. None of them may have lost a subtree, because `rustic_core` does not store
-    /// a tree that a parent already refers to.
+    /// The intact trees that may have the files that it has lost.
     pub(super) parents: Vec<TreeId>,
 }
 
@@ -59,15 +58,16 @@ impl BackupRun<'_> {
     ) -> Result<Option<DueVersion>> {
         let mut finder = LossFinder::new(self.session, repository);
         while let Some(snapshot) = untried.pop() {
-            let Some(losses) = finder.below(snapshot.tree)? else { continue };
+            if finder.below(snapshot.tree)?.is_none() {
+                continue;
+            }
             let retained = self.job.fs().retained_with(&current.version).into_iter();
             let alike = retained.filter(|version| snapshot.tags.traits.describes(version));
             let Some(version) = alike.min_by_key(|it| it.version.abs_diff(snapshot.tags.version)) else { continue };
-            let parents =
-                if losses.has_lost_trees { self.whole_trees.iter().copied().collect() } else { vec![snapshot.tree] };
+            let parents = self.whole_trees.iter().copied().collect();
             let selected = SelectedVersion::new(snapshot.path.clone(), version);
             let repairs = Some(BrokenSnapshot { snapshot, parents });
-            return Ok(Some(DueVersion { selected, done: 0, is_retry: false, repairs }));
+            return Ok(Some(DueVersion { selected, done: 0, repairs }));
         }
         Ok(None)
     }

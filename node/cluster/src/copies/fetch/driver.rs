@@ -92,6 +92,14 @@ pub(super) enum PeerFetchError {
     Violation,
 }
 
+/// The answer to a request.
+pub(super) struct SuppliedChunks {
+    /// The verified chunks in order, with `None` for each that the peer lacks.
+    pub(super) chunks: Vec<Option<Chunk>>,
+    /// The peer that was asked, or the reader to which it has redirected the request.
+    pub(super) supplier: PeerId,
+}
+
 /// The driver's interface to peers.
 pub(super) trait FetchPeers: Send + Sync + 'static {
     /// Creates the scheduler for this node's reads of chunks that are stored on `replicas` peers.
@@ -106,19 +114,15 @@ pub(super) trait FetchPeers: Send + Sync + 'static {
     fn fallbacks(&self, hash: Multihash) -> impl Future<Output = Vec<PeerId>> + Send;
     /// Like [`ranked`](Self::ranked), but returns `None` if that needs a network lookup.
     fn nearest(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>>;
-    /// Requests chunks from a peer. Returns them verified and in order, with `None` for each that the peer lacks.
-    fn ask(
-        &self,
-        peer: PeerId,
-        cids: Vec<Cid>,
-    ) -> impl Future<Output = Result<Vec<Option<Chunk>>, PeerFetchError>> + Send;
+    /// Requests chunks from a peer.
+    fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> impl Future<Output = Result<SuppliedChunks, PeerFetchError>> + Send;
 }
 
 /// Result of a completed lookup or request.
 enum FetchDriverEvent {
     Ranked(WantId, Vec<PeerId>),
     Fallbacks(WantId, Vec<PeerId>),
-    Answer(WantId, PeerId, Result<Vec<Option<Chunk>>, PeerFetchError>),
+    Answer(WantId, PeerId, Result<SuppliedChunks, PeerFetchError>),
     /// The request was aborted.
     Aborted,
 }
@@ -129,15 +133,16 @@ struct PendingFetch {
     bytes: u32,
     /// Reply channels of all callers that requested the chunk.
     waiting: Vec<FetchReply>,
-    found: Option<Chunk>,
+    /// The chunk and its supplier.
+    found: Option<(Chunk, PeerId)>,
 }
 
 impl PendingFetch {
-    fn answer(self, answer: &Result<PeerId, FetchError>) {
+    fn answer(self, answer: &Result<(), FetchError>) {
         for reply in self.waiting {
             let answer = match (answer, &self.found) {
-                (Ok(peer), Some(chunk)) => Ok((chunk.clone(), *peer)),
-                (Ok(_), None) => continue,
+                (Ok(()), Some(found)) => Ok(found.clone()),
+                (Ok(()), None) => continue,
                 (Err(why), _) => Err(why.clone()),
             };
             // The caller may have cancelled.
@@ -232,7 +237,7 @@ impl<P: FetchPeers> StateMachineIo<FetchScheduler> for FetchDriver<P> {
                     open.asks.extract_if(.., |(asked, _)| *asked == peer).for_each(|(_, ask)| ask.abort());
                 }
             }
-            FetchOutput::Found { want, peer } => self.close(want).into_iter().for_each(|chunk| chunk.answer(&Ok(peer))),
+            FetchOutput::Found { want, .. } => self.close(want).into_iter().for_each(|chunk| chunk.answer(&Ok(()))),
             FetchOutput::NotFound { want, asked } => {
                 for chunk in self.close(want) {
                     let answer = Err(FetchError::NotFound { cid: chunk.cid, asked });
@@ -305,13 +310,15 @@ impl<P: FetchPeers> FetchDriver<P> {
                 let Some(open) = self.open.get_mut(&want) else { return };
                 open.asks.retain(|(asked, _)| *asked != peer);
                 match answer {
-                    Ok(found) if found.iter().all(Option::is_none) => FetchInput::Missing { want, peer },
-                    Ok(found) => {
+                    Ok(found) if found.chunks.iter().all(Option::is_none) => FetchInput::Missing { want, peer },
+                    Ok(SuppliedChunks { chunks: found, supplier }) => {
                         let complete = found.iter().all(Option::is_some);
                         let bytes = found.iter().flatten().map(Chunk::len).sum::<usize>();
-                        open.chunks.iter_mut().zip(found).for_each(|(chunk, found)| chunk.found = found);
+                        for (chunk, found) in open.chunks.iter_mut().zip(found) {
+                            chunk.found = found.map(|found| (found, supplier));
+                        }
                         if !complete {
-                            return self.split_batch(want, peer);
+                            return self.split_batch(want);
                         }
                         FetchInput::Delivered { want, peer, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) }
                     }
@@ -323,14 +330,14 @@ impl<P: FetchPeers> FetchDriver<P> {
         self.inputs.push_back(input);
     }
 
-    /// Handles a partly answered batch: delivers the chunks that `peer` had, and fetches each remaining chunk
+    /// Handles a partly answered batch: delivers the chunks that the peer had, and fetches each remaining chunk
     /// separately, because the chunks evidently have different holders.
-    fn split_batch(&mut self, want: WantId, peer: PeerId) {
+    fn split_batch(&mut self, want: WantId) {
         let first_want = self.next;
         self.inputs.push_back(FetchInput::Cancel { want });
         for chunk in self.close(want) {
             if chunk.found.is_some() {
-                chunk.answer(&Ok(peer));
+                chunk.answer(&Ok(()));
             } else {
                 self.open_want(chunk);
             }

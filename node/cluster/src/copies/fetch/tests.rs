@@ -50,7 +50,7 @@ impl FetchPeers for MockFetchPeers {
         Some(self.ranked.iter().take(limit).copied().collect())
     }
 
-    async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
+    async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<super::driver::SuppliedChunks, PeerFetchError> {
         *self.in_flight.lock().expect("not poisoned") += 1;
         let _count = MockRequestGuard(self.in_flight.clone());
         self.asked.lock().expect("not poisoned").push((peer, cids.clone()));
@@ -62,7 +62,8 @@ impl FetchPeers for MockFetchPeers {
         if behaviour.lies {
             return Err(PeerFetchError::Violation);
         }
-        Ok(cids.iter().map(|cid| behaviour.chunks.contains(cid).then(|| self.chunks[cid].clone())).collect())
+        let chunks = cids.iter().map(|cid| behaviour.chunks.contains(cid).then(|| self.chunks[cid].clone())).collect();
+        Ok(super::driver::SuppliedChunks { chunks, supplier: peer })
     }
 }
 

@@ -4,6 +4,8 @@
 //! Buffered bytes and requests are bounded per session and per node; a peer that exceeds them gets backpressure.
 //! Protocol violations cause a ban. Unknown requests are answered with `Unsupported`.
 
+use super::redirects::{ChunkSeeker, MIN_LENT_BYTES};
+use p2p_protocol::site::SiteId;
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
@@ -101,6 +103,8 @@ struct QueuedReply {
 struct InboundSession {
     shared: Arc<TransferInner>,
     peer: PeerId,
+    /// The peer's site, if it is a member and has one.
+    site: Option<SiteId>,
     replies: mpsc::Sender<QueuedReply>,
     reservations: SpaceReservations,
     /// The session's own budgets for chunk bytes being sent and received.
@@ -128,6 +132,7 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let mut writer = FrameWriter::new(write, activity);
     let handshake = timeout(OPEN_TIMEOUT, greet(shared.own_handshake(), &mut reader, &mut writer)).await;
     let handshake = handshake.unwrap_or(Err(FrameStreamError::Stalled))?;
+    let site = TransferService { shared: shared.clone() }.location_in(&handshake).site;
     shared.on_handshake(peer, handshake).await;
 
     let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
@@ -136,6 +141,7 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let session = Arc::new(InboundSession {
         shared: shared.clone(),
         peer,
+        site,
         replies,
         reservations: SpaceReservations::default(),
         send_budget: Arc::new(Semaphore::new(SESSION_UNITS)),
@@ -188,7 +194,9 @@ async fn read_requests<R: AsyncRead + Unpin>(
         match &message {
             TransferMessage::PutAll(puts) => shared.throttle.record_chunks(puts.len()),
             TransferMessage::Put(..) | TransferMessage::Take(..) => shared.throttle.record_chunks(1),
-            TransferMessage::Want(_) => shared.throttle.record_activity(),
+            TransferMessage::Want(_) | TransferMessage::Seek { .. } | TransferMessage::Borrow(_) => {
+                shared.throttle.record_activity()
+            }
             _ => {}
         }
         let target = match message {
@@ -207,6 +215,23 @@ async fn read_requests<R: AsyncRead + Unpin>(
                     // The receiver is dropped only with the whole session.
                     let _ = wants.send((request.wrapping_add(at), hash)).await;
                 }
+            }
+            TransferMessage::Seek { hash, lends } => match redirect(&session, hash, lends) {
+                Some(reader) => send(replies, request, TransferMessage::Redirect(reader)).await,
+                None => drop(wants.send((request, hash)).await),
+            },
+            TransferMessage::Borrow(hash) => {
+                let slot = permit(&open, 1).await;
+                let (session, wants) = (session.clone(), wants.clone());
+                drop(shared.workers.task(async move {
+                    let TransferInner { lending, references, workers, .. } = &*session.shared;
+                    let lent = if references.are_all_members() { lending.lend(hash, workers).await } else { None };
+                    match lent {
+                        Some(chunk) => send_lent(&session, request, &chunk).await,
+                        None => drop(wants.send((request, hash)).await),
+                    }
+                    drop(slot);
+                }));
             }
             TransferMessage::Have(hashes) => {
                 let held = holdings(shared, &hashes).await;
@@ -275,6 +300,22 @@ async fn read_requests<R: AsyncRead + Unpin>(
         }
     }
     Ok(())
+}
+
+/// Returns the reader to which the session's peer should turn for a chunk that is stored here.
+fn redirect(session: &InboundSession, hash: Multihash, lends: bool) -> Option<PeerId> {
+    let InboundSession { shared, peer, site, .. } = session;
+    shared.store.lookup(&hash).ok()?.filter(|entry| entry.length as usize >= MIN_LENT_BYTES)?;
+    shared.redirects.redirect(hash, ChunkSeeker { peer: *peer, site: *site, lends })
+}
+
+async fn send_lent(session: &InboundSession, request: u32, chunk: &Chunk) {
+    let payload = chunk.payload().clone();
+    let permits = permits(session, &session.send_budget, &session.shared.send_budget, payload.len() as u64).await;
+    let message =
+        if chunk.is_compressed() { TransferMessage::Compressed(payload) } else { TransferMessage::Chunk(payload) };
+    // Sending fails only if the session has ended.
+    let _ = session.replies.send(QueuedReply { request, message, _permits: Some(permits) }).await;
 }
 
 /// Converts a `Put` or `PutInReserve` of one uncompressed chunk into a `PutAll`. Other messages are returned unchanged.

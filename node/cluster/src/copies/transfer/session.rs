@@ -29,7 +29,7 @@ use super::{
     session_error,
     stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
     throughput::ThroughputMeter,
-    want_batch::{TransferReplySender, WantBatch},
+    want_batch::{ChunkReply, TransferReplySender, WantBatch, WantKind},
 };
 
 /// Timeout for opening a session and exchanging handshakes. It allows for a dial, a connection handshake and a round
@@ -177,7 +177,7 @@ impl TransferSession {
 
     /// Fetches chunks and returns them in order once all have arrived. A batch of several must contain only small
     /// chunks.
-    pub(super) async fn want(&self, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
+    pub(super) async fn want(&self, kind: WantKind, cids: Vec<Cid>) -> Result<Vec<ChunkReply>, TransferError> {
         let units = match u32::try_from(cids.len()) {
             Ok(0) => return Ok(Vec::new()),
             Ok(1) => self.state.average_units.load(Ordering::Relaxed),
@@ -185,7 +185,7 @@ impl TransferSession {
         };
         let permit = self.permit(&self.state.gets, units).await?;
         self.call(|answer| {
-            let batch = WantBatch::new(cids.len(), answer, permit);
+            let batch = WantBatch::new(kind, cids.len(), answer, permit);
             TransferRequest::Want(cids, Arc::new(batch))
         })
         .await
@@ -331,9 +331,16 @@ async fn write<W: AsyncWrite + Unpin>(
         for call in dequeued.drain(..) {
             let (pending, message) = match call {
                 TransferRequest::Want(cids, batch) if batch.is_awaited() => {
-                    let asked = cids.into_iter().enumerate();
-                    wants.extend(asked.map(|(index, cid)| (cid, index, batch.clone())));
-                    continue;
+                    let message = match batch.kind {
+                        WantKind::Seek { lends } => TransferMessage::Seek { hash: cids[0].hash, lends },
+                        WantKind::Borrow => TransferMessage::Borrow(cids[0].hash),
+                        WantKind::Want => {
+                            let asked = cids.into_iter().enumerate();
+                            wants.extend(asked.map(|(index, cid)| (cid, index, batch.clone())));
+                            continue;
+                        }
+                    };
+                    (PendingTransfer::Chunk(cids[0], 0, batch), message)
                 }
                 TransferRequest::Offer { offer, answer, permit } if !answer.is_closed() => {
                     offers.push((offer, answer, permit));
@@ -467,7 +474,7 @@ async fn read_reply<R: AsyncRead + Unpin>(
         && !batch.accepts_size(header.length)
     {
         reader.skip(header.length).await.map_err(broken)?;
-        batch.record(*index, None);
+        batch.record(*index, ChunkReply::TooLarge);
         return Ok(());
     }
     let body = reader.body(header.length).await;
@@ -508,7 +515,12 @@ fn complete_request(
             };
             receive(state, ChunkRef { cid, length: length as u32 }, frame, index, batch);
         }
-        (PendingTransfer::Chunk(_, index, batch), TransferMessage::Missing) => batch.record(index, None),
+        (PendingTransfer::Chunk(_, index, batch), TransferMessage::Missing) => batch.record(index, ChunkReply::Missing),
+        (PendingTransfer::Chunk(_, index, batch), TransferMessage::Redirect(reader))
+            if matches!(batch.kind, WantKind::Seek { .. }) =>
+        {
+            batch.record(index, ChunkReply::Redirect(reader));
+        }
         (PendingTransfer::Offered { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(OfferReply::Kept))),
         (PendingTransfer::Offered { answer, .. }, TransferMessage::Send) => drop(answer.send(Ok(OfferReply::Send))),
         (PendingTransfer::Kept { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(()))),
@@ -546,7 +558,7 @@ fn complete_request(
 fn receive(state: &Arc<TransferSessionState>, entry: ChunkRef, payload: Bytes, index: usize, batch: Arc<WantBatch>) {
     state.record_size(entry.length as usize);
     if !batch.accepts_size(entry.length) {
-        batch.record(index, None);
+        batch.record(index, ChunkReply::TooLarge);
     } else if entry.length as usize <= INLINE_HASH_BYTES {
         verify(state, entry, payload, index, &batch);
     } else {
@@ -559,7 +571,7 @@ fn receive(state: &Arc<TransferSessionState>, entry: ChunkRef, payload: Bytes, i
 
 fn verify(state: &TransferSessionState, entry: ChunkRef, payload: Bytes, index: usize, batch: &WantBatch) {
     match Chunk::unpack(entry, payload) {
-        Ok(chunk) => batch.record(index, Some(chunk)),
+        Ok(chunk) => batch.record(index, ChunkReply::Found(chunk)),
         Err(error) => {
             let error = state.violation(error.to_string());
             // The session's task bans the peer when it ends.

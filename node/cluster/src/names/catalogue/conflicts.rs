@@ -51,6 +51,7 @@ impl Ledger {
         let publisher = incoming.publisher;
         let retained = self.with_map(|map, stored| map.version(&publisher, &incoming.key(), incoming.version, stored));
         let rival = retained.filter(|retained| !retained.removed && !retained.has_same_content(incoming));
+        let rival = rival.filter(|rival| !rival.is_other_revision_of(incoming));
         let Some(signed) = rival.and_then(|rival| self.bytes_of(&rival)) else { return };
         if lock(&self.conflicts.saved).len() >= MAX_TOTAL || self.conflicts_of(&publisher).len() >= MAX_PER_PUBLISHER {
             return;

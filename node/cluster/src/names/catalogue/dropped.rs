@@ -70,6 +70,8 @@ struct WaitingDrop {
 #[derive(Default)]
 pub(super) struct RecentDrops {
     waiting: Mutex<VecDeque<WaitingDrop>>,
+    /// The publications that revisions have replaced, each with its revision. They need no announcement.
+    revised: Mutex<Vec<[Publication; 2]>>,
     may_be_announced: Notify,
 }
 
@@ -79,6 +81,15 @@ impl RecentDrops {
     pub(super) fn observe(&self, map: &CatalogueMap, merged: &Publication, changes: &[LiveChange]) {
         let mut waiting = lock(&self.waiting);
         for change in changes {
+            if let LiveChange::Dropped(old) = change
+                && old.version == merged.version
+                && !merged.removed
+                && old.is_other_revision_of(merged)
+                && lock(&self.revised).len() < MAX_WAITING
+            {
+                lock(&self.revised).push([old.clone(), merged.clone()]);
+                self.may_be_announced.notify_one();
+            }
             if let LiveChange::Dropped(old) = change
                 && old.is_content()
                 && old.version < merged.floor
@@ -143,7 +154,7 @@ impl Catalogue {
     }
 
     /// Waits until an announcement may have arrived, and returns the publications that users of other machines have
-    /// dropped, by name. The result may be empty. Cancel-safe; supports one waiter.
+    /// dropped or revised, by name. The result may be empty. Cancel-safe; supports one waiter.
     #[boxed]
     pub async fn next_announced_drops(&self) -> HashMap<String, Vec<Publication>> {
         let recent = &self.ledger.recent_drops;
@@ -160,6 +171,12 @@ impl Catalogue {
             }
         }
         let mut dropped: HashMap<_, Vec<_>> = HashMap::new();
+        let revised = std::mem::take(&mut *lock(&recent.revised));
+        for [old, revision] in revised {
+            if let Some(name) = self.name_behind(&revision) {
+                dropped.entry(name).or_default().push(old);
+            }
+        }
         lock(&recent.waiting).retain(|WaitingDrop { publication, at, .. }| {
             if let Some(Some((announcement, name))) = announcements.get(&(publication.publisher, at.name.clone()))
                 && announced_numbers(announcement, at.kind).is_some_and(|all| all.contains(&publication.version))

@@ -419,8 +419,7 @@ impl Ledger {
     /// Signs a publication, writes it to disk, merges it and gossips it. Gossip is skipped until the first catalogue
     /// sync. The caller must hold the `publishing` lock.
     pub(super) async fn sign_and_commit(&self, publication: Publication) -> Result<Publication, PublishError> {
-        let signed = SignedPublication::sign(&self.keypair, &self.network_name, publication.clone())
-            .map_err(|why| PublishError::invalid(&publication, why.to_string()))?;
+        let signed = self.sign(&publication)?;
         let (reply, stored) = oneshot::channel();
         {
             let mut state = self.state();
@@ -451,6 +450,11 @@ impl Ledger {
         }
         self.notify_new();
         Ok(publication)
+    }
+
+    pub(super) fn sign(&self, publication: &Publication) -> Result<SignedPublication, PublishError> {
+        SignedPublication::sign(&self.keypair, &self.network_name, publication.clone())
+            .map_err(|why| PublishError::invalid(publication, why.to_string()))
     }
 
     /// Gossips a publication.
@@ -536,6 +540,9 @@ impl Ledger {
             return None;
         }
         if previous.is_some_and(|previous| previous.version > new.version) {
+            return None;
+        }
+        if previous.is_some_and(|previous| previous.version == new.version && previous.is_other_revision_of(new)) {
             return None;
         }
         // This removal only prunes a locked-out machine's old versions, and reuses the number of the highest one that

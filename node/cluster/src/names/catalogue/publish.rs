@@ -140,10 +140,10 @@ impl Catalogue {
     }
 
     /// Runs `publishing` in its own task, because it must not be cancelled between the log write and the merge.
-    pub(super) async fn run_to_completion(
+    pub(super) async fn run_to_completion<T: Send + 'static>(
         &self,
-        publishing: impl Future<Output = Result<Publication>> + Send + 'static,
-    ) -> Result<Publication> {
+        publishing: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
         let published = self.workers.graceful_task(publishing).await;
         published.ok().flatten().unwrap_or(Err(StoreError::Closed.into()))
     }

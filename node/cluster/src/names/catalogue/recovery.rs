@@ -256,7 +256,7 @@ impl Ledger {
             |version: &u64| made_now(version) || position(*version).is_some_and(|at| self.own.is_unconfirmed(at));
         let versions = self.map().version_numbers(&local, &key);
         let same = self.with_map(|map, stored| map.version(&local, &key, theirs.version, stored));
-        let same = same.filter(|ours| !ours.has_same_content(theirs));
+        let same = same.filter(|ours| !ours.has_same_content(theirs) && !ours.is_other_revision_of(theirs));
         let replaced = |version: &u64| *version < theirs.floor || (same.is_some() && *version == theirs.version);
         let mut first = versions.iter().copied().find(|version| replaced(version) && made_here(version));
         let held_back = !self.own.has_compared();

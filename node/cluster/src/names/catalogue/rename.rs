@@ -66,7 +66,7 @@ impl Catalogue {
     }
 
     /// Returns `snapshots` as the next versions of this node's entry `series`.
-    fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
+    pub(super) fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
         let local = self.ledger.local();
         let existing = self.history(&local, &EntrySubject::Name(series.clone()).key(&local));
         // Snapshots that the series already has are skipped. This happens when a folder is renamed back to its former
@@ -103,7 +103,7 @@ impl Catalogue {
         }
         let note = self.latest_note(NoteKind::Renamed, line)?;
         let is_restored = line.heads().any(|head| head.continues(removal));
-        (note.root == removal.root && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
+        (removal.stems_from(&note.root) && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
     }
 }
 

@@ -91,8 +91,14 @@ pub(super) struct AlertLedger {
 impl AlertLedger {
     /// Returns the open alerts, merging the alerts of each outage into one.
     pub(super) fn open(&self) -> Vec<Alert> {
-        let outages = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
-        let single = self.open.values().filter(|open| open.outage.is_none()).map(|open| open.alert.clone());
+        self.open_where(|_| true)
+    }
+
+    /// Like [`open`](Self::open), for the alerts whose key `counts`.
+    pub(super) fn open_where(&self, counts: impl Fn(&str) -> bool) -> Vec<Alert> {
+        let open = Vec::from_iter(self.open.iter().filter(|(key, _)| counts(key)).map(|(_, open)| open));
+        let outages = BTreeSet::from_iter(open.iter().filter_map(|open| open.outage));
+        let single = open.iter().filter(|open| open.outage.is_none()).map(|open| open.alert.clone());
         outages.into_iter().filter_map(|start| self.outage_alert(start)).chain(single).collect()
     }
 

@@ -92,7 +92,8 @@ fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive>
     let own = record.archive.map(|peer_report| {
         known(services.network.local(), peer_report, record.is_in_contact, services.repair.health().is_full)
     });
-    let others = record.others.peer_reports().filter(|(peer, _)| !services.catalogue.member_list().is_given_up(peer));
+    let others = record.others.reports_where(|report| report.dates.archive.is_some());
+    let others = others.filter(|(peer, _)| !services.catalogue.member_list().is_given_up(peer));
     let others = others.filter_map(|(peer, peer_report)| {
         let is_connected = table.peers.get(&peer).is_some_and(|row| row.connected);
         Some(known(peer, peer_report.dates.archive?, is_connected, peer_report.lacks_room))

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     node::LocalNode,
-    report::{BackupLine, BackupProgress, BackupState, rfc3339},
+    report::{BackupLine, BackupProgress, BackupQuota, BackupState, rfc3339},
 };
 
 /// The status of a backup, as published in its writer's status report. Times are Unix seconds.
@@ -26,6 +26,8 @@ pub(crate) struct SharedBackupStatus {
     shares_disk: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     site: Option<Site>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_nearby: bool,
 }
 
 impl SharedBackupStatus {
@@ -37,12 +39,13 @@ impl SharedBackupStatus {
             BackupStanding { complete_at: None, .. } => BackupState::New,
             _ => BackupState::Ok,
         };
-        let BackupStanding { complete_at, checked_at, behind_at, shares_disk, .. } = *standing;
+        let BackupStanding { complete_at, checked_at, behind_at, shares_disk, is_nearby, .. } = *standing;
         Self {
             complete_at,
             checked_at,
             behind_at,
             shares_disk,
+            is_nearby,
             state,
             left_out: left_out(standing),
             site: standing.site.clone(),
@@ -63,6 +66,7 @@ impl SharedBackupStatus {
             left_out: self.left_out.clone(),
             shares_disk: self.shares_disk,
             site: self.site.as_ref().map(Site::to_string),
+            nearby: self.is_nearby,
             behind_from: date(self.behind_at),
             ..BackupLine::default()
         }
@@ -106,7 +110,7 @@ pub(super) fn own_backup_statuses(node: &LocalNode) -> BTreeMap<String, SharedBa
 pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
     let mut others = Vec::new();
-    for (peer, peer_report) in node.monitor().record().others.peer_reports() {
+    for (peer, peer_report) in node.monitor().record().others.reports_where(|report| !report.dates.backups.is_empty()) {
         let backups = peer_report.dates.backups.iter();
         others.extend(backups.map(|(name, backup)| (peer, name.clone(), backup.clone())));
     }
@@ -148,6 +152,15 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         needs_password: standing.needs_password,
         unchecked: standing.unchecked,
         lacks_snapshots: standing.lacks_snapshots,
+        quota: standing.quota.map(|quota| BackupQuota {
+            size: quota.size,
+            used: quota.used,
+            nearly_full: quota.used >= quota.warning_level(),
+        }),
+        port: standing.port,
+        apart_since: standing.apart_since.map(|seconds| rfc3339(seconds.saturating_mul(1000))),
+        old_recovery_code: standing.has_old_code,
+        other_backups: standing.other_backups,
         ..line
     }
 }

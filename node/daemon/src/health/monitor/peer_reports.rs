@@ -133,6 +133,15 @@ impl PeerReports {
         self.by_peer().map(|(peer, known)| (peer, &*known.peer_report))
     }
 
+    /// Returns the reports that are `wanted`. It parses only their peer ids, so it is cheap enough for each poll.
+    pub(super) fn reports_where(
+        &self,
+        wanted: impl Fn(&PeerReport) -> bool,
+    ) -> impl Iterator<Item = (PeerId, &PeerReport)> {
+        let chosen = self.0.iter().filter(move |(_, known)| wanted(&known.peer_report));
+        chosen.filter_map(|(peer, known)| Some((peer.parse().ok()?, &*known.peer_report)))
+    }
+
     /// Returns the storing machines that sleep (such as laptops), each with the time since it was last seen.
     pub(super) fn sleepers(&self, now: u64) -> BTreeMap<PeerId, Duration> {
         let laptops = self.by_peer().filter(|(_, known)| known.peer_report.sleeps && known.peer_report.stores);

@@ -95,7 +95,7 @@ pub(crate) async fn count_replicas(node: &LocalNode, facts: &Facts, deadline: In
 fn start(node: &LocalNode, mut counts: ReplicaCount, terms: ReplicaCountTerms, scope: u8) {
     let services = node.services();
     let catalogue = services.copy_check.wanted_revision();
-    let mut finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
+    let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
     let fs = services.fs.clone();
     let pins = services.pin.clone();
     let monitor = node.monitor().clone();
@@ -104,7 +104,7 @@ fn start(node: &LocalNode, mut counts: ReplicaCount, terms: ReplicaCountTerms, s
         let count = async {
             let mut facts = ReplicaCountFacts::default();
             if scope > 0 {
-                facts.names = counts.take(&fs, &mut finder, scope).await.ok()?;
+                facts.names = counts.take(&fs, &finder, scope).await.ok()?;
             }
             for pin in pins.list_all().ok()? {
                 if !fs.holds_all(&pin.content).await {

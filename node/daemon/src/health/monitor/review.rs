@@ -100,6 +100,8 @@ struct VitalSigns {
     pins: u64,
     is_filling_archive: bool,
     backups: Vec<BackupLine>,
+    /// For each friend, when the connection was lost, and when much of the backup was deleted.
+    friends: Vec<[Option<String>; 2]>,
     view: u64,
     neighbours: BTreeSet<String>,
 }
@@ -125,6 +127,7 @@ impl VitalSigns {
             pins: services.repair.pin_changes(),
             is_filling_archive: services.archive.as_ref().is_some_and(ArchiveService::is_filling),
             backups: backup_lines(node).into_iter().map(|line| BackupLine { progress: None, ..line }).collect(),
+            friends: node.friends().known().into_iter().map(|line| [line.apart_since, line.mass_deletion]).collect(),
         }
     }
 }

@@ -273,7 +273,13 @@ impl SiteWatch {
     fn update_exposure(&mut self, node: &LocalNode) {
         let seconds = self.reviewed_at.elapsed().as_secs();
         self.reviewed_at += Duration::from_secs(seconds);
-        let mut sites = site_reports(node);
+        // Building the reports names every machine, which a network with one site need not pay for.
+        let has_sites = {
+            let record = node.monitor().record();
+            record.others.reports_where(|report| report.site.name != record.sites.own.name).next().is_some()
+        };
+        let has_sites = has_sites || super::backup_lines(node).iter().any(|backup| backup.site.is_some());
+        let mut sites = if has_sites { site_reports(node) } else { Vec::new() };
         if sites.len() < 2 {
             sites.clear();
         }

@@ -32,6 +32,7 @@ impl NodeStatus<'_> {
                 facts.missed_by_backup.insert(backup.name, backup.unsaved);
             }
         }
+        facts.friends = self.node.friends().known();
         facts.site_exposure = monitor.site_exposure();
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.pair_policy = self.services.fs.pair_policy();

@@ -22,7 +22,7 @@ pub(super) fn describe_condition(fs: &Fs, folder: &SyncedFolder) -> (SyncState, 
         FolderCondition::Paused => (SyncState::Paused, "paused".to_owned(), None),
         FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
         FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
-        FolderCondition::DeletionsWait(VanishedFiles { count, places }) => {
+        FolderCondition::DeletionsWait(VanishedFiles { count, places, .. }) => {
             let (files, them) =
                 if count == 1 { ("1 file".to_owned(), "it") } else { (format!("{count} files"), "them") };
             let places = if places.is_empty() { places } else { format!(" ({places})") };

@@ -121,6 +121,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             sleeps: peer_report.is_some_and(|peer_report| peer_report.sleeps),
             folders: peer_report.map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
             pins: Vec::new(),
+            has_namesake: false,
         };
         add_dates(&mut machine, peer_report.map(|peer_report| &peer_report.dates), ago, node.monitor().now());
         if state == MachineState::Excluded {
@@ -131,6 +132,13 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         machine
     };
     let mut machines: Vec<_> = seen.into_iter().map(report).collect();
+    let mut label_counts = BTreeMap::<_, usize>::new();
+    for label in machines.iter().filter_map(|machine| machine.label.clone()) {
+        *label_counts.entry(label).or_default() += 1;
+    }
+    for machine in &mut machines {
+        machine.has_namesake = machine.label.as_ref().is_some_and(|label| label_counts[label] > 1);
+    }
     machines.sort_by_cached_key(|machine| (!machine.this, machine.name()));
     let own = &mut machines[0];
     own.role = Some(status.role);

@@ -69,7 +69,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
         }
         if let Some(why) = &backup.unchecked {
             let summary = format!("The backup {name} on {label} has not been checked for weeks: {why}");
-            let remedy = Remedy::new([Act::PlugInBackup(this.into(), name.clone()), verify]);
+            let remedy = Remedy::new([reach_target(this, backup), verify]);
             let unchecked = Finding::new(FindingKind::BackupUnchecked, Warning, summary).remedy(remedy);
             // Wait a day before alerting, because the check after the next run may succeed.
             found.push(unchecked.alarm(Some(this), &format!("{name}/unchecked"), Patience::Day));
@@ -90,9 +90,21 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             // Wait a day before alerting, because the lock may belong to a laptop that is only suspended overnight.
             found.push(locked.alarm(Some(this), &format!("{name}/locked"), Patience::Day));
         }
+        if backup.old_recovery_code {
+            let summary = format!("This network's recovery code does not open the backup {name} on {label}");
+            let add = Act::run(this, "backup add {} TARGET --recovery-file FILE", &[name]);
+            let outdated = Finding::new(FindingKind::BackupHasOldCode, Warning, summary)
+                .note("Only the earlier network's recovery code and the backup's password do.");
+            found.push(outdated.remedy(Remedy::when("With this network's code in FILE", [add])));
+        }
         found.extend(behind(facts, backup, Some(this)));
     }
     found
+}
+
+fn reach_target(writer: &MachineReport, backup: &BackupLine) -> Act {
+    let act = if backup.port.is_some() { Act::WakeFriend } else { Act::PlugInBackup };
+    act(writer.into(), backup.name.clone())
 }
 
 /// Reports the overdue backups of machines that cannot report for themselves because they are offline, dead or locked
@@ -128,7 +140,7 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
             let run = Act::run(writer, "backup run {}", &[name]);
             match missed {
                 Some(folders) => save_first(facts, folders, run),
-                None => Remedy::new([Act::PlugInBackup(writer.into(), name.clone()), run]),
+                None => Remedy::new([reach_target(writer, backup), run]),
             }
         }
         Some(writer) if writer.state != MachineState::Excluded => Act::SwitchOn(vec![writer.into()]).into(),

@@ -59,7 +59,8 @@ impl AdvisedCommand {
     /// fill in.
     pub(super) fn new(on: RunOn, pattern: &'static str, values: &[&str]) -> Self {
         let arguments = shell::arguments_of(pattern, values);
-        let blanks = pattern.split(|c: char| !c.is_ascii_uppercase()).filter(|blank| !blank.is_empty()).collect();
+        let blanks = pattern.split(|c: char| !c.is_ascii_uppercase() && c != ':');
+        let blanks = blanks.filter(|blank| !blank.is_empty()).collect();
         Self { on, arguments, blanks, pattern, values: values.iter().map(ToString::to_string).collect() }
     }
 }

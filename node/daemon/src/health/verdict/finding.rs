@@ -125,6 +125,11 @@ impl Finding {
         self.alarm.as_ref().map(|alarm| format!("{}/{}/{}", alarm.peer, alarm.kind, alarm.subject))
     }
 
+    /// Returns whether the finding is about a device or a friend, and so says nothing about the stored files.
+    pub(crate) fn is_about_others(&self) -> bool {
+        self.alarm.as_ref().is_some_and(|alarm| matches!(&*alarm.kind, "device" | "certificate" | "friend"))
+    }
+
     /// Returns whether the finding is about chunks missing from the network, which any machine can detect or repair.
     pub(crate) fn is_about_chunks(&self) -> bool {
         self.alarm.as_ref().is_some_and(|alarm| matches!(&*alarm.kind, "lost" | "copies"))

@@ -158,6 +158,10 @@ finding_kinds! {
         WriteAstray => "unsaved",
         /// Another machine has dropped versions, or has requested that they be dropped.
         VersionsDropped => "dropped",
+        /// Another machine has begun to erase a path, and this machine has not agreed yet.
+        ErasureRequested => "erase",
+        /// An erasure has finished without a departed machine or an append-only backup.
+        NotErased => "erase",
         /// A synced folder or a drive has rewritten many files at once, or a device has deleted them.
         FilesRewritten => "rewritten",
 
@@ -190,5 +194,16 @@ finding_kinds! {
         BackupPrunable => "backup",
         /// A stale restic lock prevents old snapshots from being removed.
         BackupLocked => "backup",
+        /// A backup's password was derived from the recovery code of an earlier network.
+        BackupHasOldCode => "backup",
+        /// A backup uses most of the space that a friend has offered.
+        BackupNearlyFull => "backup",
+        /// The friend who keeps a backup has not been connected for a day.
+        KeeperApart => "backup",
+
+        /// The machine that writes a friend's backup has not been connected for a day.
+        FriendApart => "friend",
+        /// A friend has deleted a third of their backup.
+        FriendDeleted => "friend",
     }
 }

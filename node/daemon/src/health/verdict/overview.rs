@@ -23,7 +23,7 @@ pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverv
     }
     findings.sort_by_key(|finding| (Reverse(finding.report.level), finding.is_routine));
     let first = findings.remove(0);
-    let is_safe = first.report.level == SafetyLevel::Safe;
+    let is_safe = first.report.level == SafetyLevel::Safe && first.kind != FindingKind::FolderPaused;
 
     let mut said = BTreeSet::from([first.report.summary.clone()]);
     findings.retain(|finding| finding.kind != FindingKind::Unchecked && finding.kind != FindingKind::NoFiles);
@@ -58,7 +58,7 @@ fn isolation(facts: &Facts, findings: &[Finding]) -> Option<Finding> {
     if facts.status.peers > 0 || absent.is_empty() {
         return None;
     }
-    if facts.is_refused || facts.status.identity == Some(IdentityFault::ShutOut) {
+    if facts.needs_join_code() {
         let summary = "Another machine has refused this one: its join code may be outdated";
         let refused = Finding::new(FindingKind::Excluded, SafetyLevel::Warning, summary);
         return Some(refused.remedy(Act::JoinAgain(facts.this().into())));

@@ -217,7 +217,7 @@ impl FaultList<'_> {
             let mut asks = finding(FindingKind::FolderAsks);
             if folder.state == SyncState::Waiting {
                 asks = asks.remedy(Act::Connect(this.into()));
-            } else if folder.state == SyncState::DeletionsWait && folder.two_way {
+            } else if folder.state == SyncState::DeletionsWait {
                 asks = asks.remedy(Remedy::when("To get the files back", [run("sync {} --undo")]));
             } else if let Some(rival) = self.rival_of(folder) {
                 // Offer to stop syncing, because confirming would only raise the same question on the other machine.
@@ -417,6 +417,17 @@ impl FaultList<'_> {
                         dropped = dropped.note(format!("The archive {} keeps them longer.", archive.label));
                     }
                     self.found.push(dropped.alarm(None, &notice.name, Brief));
+                }
+                "erasing" => {
+                    let confirm = Act::run(self.this, "erase --confirm {}", &[&notice.name]);
+                    let request = finding(FindingKind::ErasureRequested, Warning)
+                        .note("This machine agrees after its trash period. Until then, `p2p-node restore` brings the file back.")
+                        .remedy(Remedy::when("To see the file and agree now", [confirm]).losing("erases that file for good"))
+                        .remedy(dismiss);
+                    self.raise(request, &notice.name, Brief);
+                }
+                "not_erased" => {
+                    self.raise(finding(FindingKind::NotErased, Warning).remedy(dismiss), &notice.name, Brief)
                 }
                 "rewritten" => {
                     // Give each notice its own alert, so that an open alert for last week's bulk edit does not hide

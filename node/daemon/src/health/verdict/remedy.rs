@@ -57,6 +57,10 @@ pub enum Act {
     PlugInBackup(NamedMachine, String),
     /// Fixes whatever makes the target of the named backup refuse a run.
     FixBackupTarget(NamedMachine, String),
+    /// Has the friend on the other side of the named friendship or backup bring their machine online.
+    WakeFriend(NamedMachine, String),
+    /// Has the friend who keeps the named backup raise its quota.
+    RaiseFriendsQuota(NamedMachine, String),
     /// Opens the app on the named device, so that it connects.
     OpenApp(String),
     /// Puts a valid certificate and its key into the files that a daemon reads.
@@ -123,7 +127,11 @@ impl fmt::Display for Act {
             }
             Self::TouchFile(..) => f.write_str("save it again or run `touch FILE`, so that it gets a new version"),
             Self::PlugInBackup(_, name) => write!(f, "plug in the disk of the backup {name}, or check its server"),
-            Self::FixBackupTarget(..) => f.write_str("fix that on the backup's disk or server"),
+            Self::FixBackupTarget(..) => f.write_str("fix that where the backup is kept"),
+            Self::WakeFriend(..) => f.write_str("ask your friend to bring their machine back online"),
+            Self::RaiseFriendsQuota(..) => {
+                f.write_str("ask your friend to repeat `p2p-node friend add` with a larger --size")
+            }
             Self::OpenApp(device) => write!(f, "open the app on {device} and check that it connects"),
             Self::RenewCertificate(machine) => {
                 write!(f, "put a current certificate and its key at --https-cert and --https-key on {}", machine.label)

@@ -337,7 +337,8 @@ impl FolderWorker<OneWayRounds> {
         let Some(tree) = tree else { return Ok(None) };
         if order.reread {
             let read = View::of(fs, tree.clone()).is_directory(&[]).await;
-            return Ok(Some(tree).filter(|_| !read.is_err_and(|why| self.is_beyond_reach(&why))));
+            let is_unreachable = read.is_err_and(|why| self.is_beyond_reach(&why));
+            return Ok((!is_unreachable).then_some(tree));
         }
         let signs = LossSigns::now(&self.deps);
         let is_due = order.decision.is_some()
@@ -493,6 +494,7 @@ impl FolderWorker<OneWayRounds> {
         }
         self.record.hold_deletions(!deletions.waiting.is_empty());
         self.vanished = deletions.vanished.clone();
+        self.vanished.paths = deletions.waiting.iter().map(|entry| entry.path.clone()).collect();
     }
 
     /// Copies the entries that must not count as deleted yet from the `previous` version into the transaction.

@@ -183,11 +183,15 @@ impl TwoWayWorker {
         // After a disk error, discard the in-memory inventory: only the inventory file and the disk can show how far a
         // step got.
         let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
+        let is_stale = is_sound && lock(&self.deps.stale_inventories).remove(&self.record.path());
         let closed = folder.with(move |folder| {
             if folder.inventory.is_new() {
                 folder.disk.remove_private();
             } else if is_sound {
                 folder.flush(HashSet::new())?;
+                if is_stale {
+                    folder.inventory.rewrite()?;
+                }
                 folder.inventory.close()?;
             }
             let inventory = mem::take(&mut folder.inventory);

@@ -304,7 +304,8 @@ impl FolderWalk {
         links: Option<Vec<(String, ChildLink)>>,
         is_below_moved: bool,
     ) -> io::Result<(OpenPair, Vec<ComparedEntry>)> {
-        let directory = Dir::open(&self.top.join(path.join("/")))?;
+        // The whole path may be longer than the system allows in one call.
+        let directory = path.iter().try_fold(Dir::open(&self.top)?, |above, name| above.open_directory(name))?;
         let listing = DirectoryListing::read(&directory)?;
         let status = directory.status()?;
         // Moving a directory sets its change time, but not its modification time.
@@ -324,7 +325,7 @@ impl FolderWalk {
         let mut entries = Vec::new();
         for listed in listing.entries() {
             let name = listed.raw.to_string_lossy().into_owned();
-            let link = stored.take(&name).or_else(|| stored.take(&self.stored_name(&open, &name)?));
+            let link = stored.take(&name, &listing).or_else(|| stored.take(&self.stored_name(&open, &name)?, &listing));
             let is_log = database_of(&name).is_some_and(|database| open.is_database(database));
             if !is_wanted(&name) || is_log || is_two_way_directory(&name) {
                 continue;
@@ -557,8 +558,10 @@ impl StoredEntries {
         Self(links.into_iter().map(|(name, link)| (key(&name), (name, link))).collect())
     }
 
-    fn take(&mut self, name: &str) -> Option<(String, ChildLink)> {
-        self.0.remove(name).or_else(|| self.0.remove(&*composed(name)))
+    /// Takes the entry for a name on disk. If `listing` has the name in both Unicode forms, each gets only its own.
+    fn take(&mut self, name: &str, listing: &DirectoryListing) -> Option<(String, ChildLink)> {
+        let other_form = composed(name);
+        self.0.remove(name).or_else(|| if listing.has(&other_form) { None } else { self.0.remove(&*other_form) })
     }
 
     fn rest(self) -> impl Iterator<Item = (String, ChildLink)> {

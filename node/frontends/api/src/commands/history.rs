@@ -53,9 +53,9 @@ impl ApiCommand for HistoryRequest {
 }
 
 async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
-    let (path, versions) = fs.past().path_history(reference).await?;
+    let versions = fs.past().path_history(reference).await?;
     let devices = fs.authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
-    let line = |(at, (PathVersion { version, change, entry }, device))| VersionLine {
+    let line = |(at, (PathVersion { version, path, moved_to, change, entry }, device))| VersionLine {
         device,
         cid: entry.link.cid.to_string(),
         kind: entry_kind(entry.kind),
@@ -63,6 +63,7 @@ async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsErro
         removed: change == FileChangeKind::Removed,
         current: at == 0 && change != FileChangeKind::Removed,
         path: Some(path.join("/")),
+        moved_to: moved_to.map(|path| path.join("/")),
         change: Some(super::diff::path_event(&change)),
         ..version_line(&version, fs)
     };
@@ -85,6 +86,7 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         current: false,
         changes: None,
         path: None,
+        moved_to: None,
         change: None,
     }
 }

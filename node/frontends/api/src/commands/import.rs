@@ -10,6 +10,7 @@ use p2p_node_daemon::{
     report::{AddOptions, Added},
 };
 use p2p_node_vfs::AddSource;
+use p2p_protocol::SpelledCid;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -54,7 +55,7 @@ impl ApiCommand for ImportRequest {
         // All roots are checked for completeness before anything is stored.
         let mut roots = VecDeque::new();
         for root in &archive.roots {
-            roots.push_back(archive.complete_dag(*root).await?);
+            roots.push_back((*root, archive.complete_dag(root.cid).await?));
         }
         let label = if roots.len() == 1 { label(&shown) } else { String::new() };
         let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
@@ -72,7 +73,7 @@ fn label(shown: &str) -> String {
 struct ImportJob {
     node: LocalNode,
     archive: VerifiedCar,
-    roots: VecDeque<CompleteDag>,
+    roots: VecDeque<(SpelledCid, CompleteDag)>,
     label: String,
     options: AddOptions,
     progress: tokio::sync::watch::Sender<p2p_node_util::progress::JobProgress>,
@@ -80,12 +81,12 @@ struct ImportJob {
 
 impl ImportJob {
     async fn next(mut self) -> Result<Option<(Added, Self)>> {
-        let Some(whole) = self.roots.pop_front() else { return Ok(None) };
+        let Some((root, whole)) = self.roots.pop_front() else { return Ok(None) };
         let shown = whole.shown.clone();
         let adding =
             Adding { node: &self.node, options: &self.options, label: &self.label, shown: &shown, folder: None };
         let added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
-        Ok(Some((added, self)))
+        Ok(Some((Added { cid: root.to_string(), ..added }, self)))
     }
 }
 

@@ -7,13 +7,14 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, rfc3339},
 };
-use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedPath, tree::join_path};
+use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedEntry, RemovedPath, tree::join_path};
 use p2p_protocol::catalogue::{ContentKind, MAX_TIME_MILLISECONDS, Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, CommandResult, item_stream,
     ls::{display_name, entry_kind},
+    removed::removed_entry,
 };
 
 /// Request for `ls --removed`.
@@ -37,9 +38,15 @@ impl ApiCommand for LsRemovedRequest {
         let fs = node.fs();
         let gap = fs.check_first_names().await.err();
         let mut lines = Vec::new();
+        let mut entries = Vec::new();
         for line in fs.trashed().await {
             let content = fs.past().content_in_trash(&line).await;
-            lines.push((line.current().time_milliseconds, removed_line(fs, &line, &content)));
+            let milliseconds = line.current().time_milliseconds;
+            entries.push(RemovedEntry { name: display_name(&content), content: content.root, milliseconds });
+            lines.push((milliseconds, removed_line(fs, &line, &content)));
+        }
+        for ((_, line), moved_to) in lines.iter_mut().zip(fs.past().destinations(&entries).await) {
+            line.moved_to = line.moved_to.take().or(moved_to);
         }
         if self.versions {
             for dropped in fs.past().dropped_versions(None)? {
@@ -57,6 +64,8 @@ impl ApiCommand for LsRemovedRequest {
 /// other folders are still listed, and the first error is returned.
 async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Result<(), FsError> {
     let mut first_failure = None;
+    let first_path = lines.len();
+    let mut entries = Vec::new();
     let mut names = fs.names().await;
     while let Some(current) = names.try_next().await? {
         let is_folder = matches!(current.kind, ContentKind::Directory | ContentKind::Sealed);
@@ -74,9 +83,11 @@ async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Resu
             Err(why) => (Vec::new(), Some(why)),
         };
         first_failure = first_failure.or(failure);
-        for removed in paths {
-            lines.push((removed.removed_milliseconds, path_line(fs, &current, removed)));
-        }
+        entries.extend(paths.iter().map(removed_entry));
+        lines.extend(paths.into_iter().map(|removed| (removed.removed_milliseconds, path_line(fs, &current, removed))));
+    }
+    for ((_, line), moved_to) in lines[first_path..].iter_mut().zip(fs.past().destinations(&entries).await) {
+        line.moved_to = moved_to;
     }
     first_failure.map_or(Ok(()), Err)
 }
@@ -84,6 +95,7 @@ async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Resu
 fn path_line(fs: &Fs, current: &Publication, removed: RemovedPath) -> RemovedLine {
     RemovedLine {
         scope: RemovalScope::Path,
+        moved_to: None,
         name: join_path(&removed.name, &removed.path),
         cid: removed.entry.link.cid.to_string(),
         kind: entry_kind(removed.entry.kind),
@@ -104,6 +116,7 @@ fn dropped_line(fs: &Fs, dropped: &DroppedVersion) -> RemovedLine {
     let version = &dropped.version;
     RemovedLine {
         scope: RemovalScope::Version,
+        moved_to: None,
         name: format!("{}@{}", display_name(version), version.version),
         cid: version.root.to_string(),
         kind: entry_kind(version.kind),
@@ -127,6 +140,7 @@ fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine 
         |name: &&String| fs.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty());
     RemovedLine {
         scope: RemovalScope::Name,
+        moved_to: fs.past().new_name_of(line),
         name: display_name(mark),
         cid: content.root.to_string(),
         kind: entry_kind(mark.kind),

@@ -188,7 +188,7 @@ impl ApiCommand for OpenRequest {
     async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, fresh } = self;
         let content = call.content.ok_or_else(no_content)?;
-        let found = node.fs().resolve(&reference, fresh).await?;
+        let found = node.fs().resolve(&reference, fresh).await?.streaming();
         let opened = OpenResponse {
             label: found.label.clone(),
             origin: found.origin.clone(),

@@ -7,7 +7,7 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{FoundLine, RemovedPathLine, rfc3339},
 };
-use p2p_node_vfs::{Fs, RemovedPath, tree::join_path};
+use p2p_node_vfs::{Fs, RemovedEntry, RemovedPath, tree::join_path};
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +27,19 @@ impl ApiCommand for LsRemovedInsideRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RemovedPathLine> {
         let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
-        let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
+        let entries = Vec::from_iter(removed.iter().map(removed_entry));
+        let lines = removed.iter().zip(node.fs().past().destinations(&entries).await);
+        let lines =
+            Vec::from_iter(lines.map(|(removed, moved_to)| Ok(RemovedPathLine { moved_to, ..removed_line(removed) })));
         Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
+    }
+}
+
+pub(super) fn removed_entry(removed: &RemovedPath) -> RemovedEntry {
+    RemovedEntry {
+        name: removed.name.clone(),
+        content: removed.entry.content.cid,
+        milliseconds: removed.removed_milliseconds,
     }
 }
 
@@ -44,6 +55,7 @@ fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
         updated: rfc3339(removed.removed_milliseconds),
         until: rfc3339(removed.until_milliseconds),
         reference: removed.reference.clone(),
+        moved_to: None,
     }
 }
 

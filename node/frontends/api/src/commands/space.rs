@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, CommandResult, ls::display_name, receipt, single_item};
 
+/// Number of names that `du` measures at once. Each takes 16 bytes of memory per chunk.
+const CONCURRENT_NAMES: usize = 4;
+
 /// Request for `du [NAME]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsageRequest {
@@ -23,7 +26,7 @@ impl ApiCommand for UsageRequest {
     type Answer = UsageLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<UsageLine> {
-        let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).then(move |version| {
+        let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).map(move |version| {
             let fs = node.fs().clone();
             async move {
                 let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
@@ -31,7 +34,7 @@ impl ApiCommand for UsageRequest {
                 Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
             }
         });
-        Ok(lines.boxed())
+        Ok(lines.buffered(CONCURRENT_NAMES).boxed())
     }
 }
 

@@ -137,11 +137,15 @@ async fn file_name(path: &Path) -> Result<String> {
 async fn keep(
     node: &LocalNode,
     folder: (&Path, String),
-    command: SyncCommand,
+    mut command: SyncCommand,
     call: CommandContext,
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let name = folder.1.clone();
+    if command.decision == SyncDecision::Undo && super::undo::has_vanished_files(node, folder.0) {
+        super::undo::fetch_vanished(node, folder.clone(), &call.progress).await?;
+        command.decision = SyncDecision::Scan;
+    }
     let is_one_way = !command.two_way;
     let is_pausing = command.paused == Some(true);
     // Publishing journalled writes can take a while. Skip it if the command carries a decision, a pause or an exclude
@@ -266,6 +270,9 @@ pub struct SyncConfirmRequest {
     pub name: String,
     /// The state of the folder that the user is approving. The request fails if the folder is no longer in this state.
     pub state: SyncState,
+    /// Whether to fetch the deleted files again, instead of approving their deletion.
+    #[serde(default)]
+    pub undo: bool,
 }
 
 impl ApiCommand for SyncConfirmRequest {
@@ -281,7 +288,8 @@ impl ApiCommand for SyncConfirmRequest {
         let folder = node.folders().list().into_iter().find(asks);
         let folder =
             folder.ok_or_else(|| Error::not_found(format!("{} is no longer waiting for that approval", self.name)))?;
-        let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
+        let decision = if self.undo { SyncDecision::Undo } else { SyncDecision::Confirm };
+        let command = SyncCommand { decision, yes: true, ..SyncCommand::default() };
         let kept = keep(&node, (&folder.path, folder.name), command, call);
         Ok(single_item(kept.await?))
     }

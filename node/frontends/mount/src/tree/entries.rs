@@ -75,10 +75,12 @@ impl MountedTree {
     }
 
     async fn stored_status(&self, place: MountPlace<'_>) -> Result<Option<DriveStatus>> {
-        match self.listed_status(place).await? {
-            Some(status) => Ok(Some(status)),
-            None => Ok(self.ask(place).await?.map(|entry| entry.status)),
+        if let Some(status) = self.listed_status(place).await? {
+            return Ok(Some(status));
         }
+        let Some(entry) = self.ask(place).await? else { return Ok(None) };
+        self.note_question(place).await;
+        Ok(Some(entry.status))
     }
 
     /// Returns an entry of a directory.

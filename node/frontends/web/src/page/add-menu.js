@@ -1,11 +1,11 @@
 // The Add button, and the choice of destination for files that are picked with it or dropped on the page.
-import { actionButton, notifyError } from './dialog.js';
+import { actionButton, notify, notifyError } from './dialog.js';
 import { menuButton } from './controls.js';
 import { h } from './node.js';
 import { readOnly, seesAll, session } from './permissions.js';
 import { canSync, syncFolderDialog } from './sync-state.js';
 import { UploadBatch } from './upload-batch.js';
-import { acceptDrops } from './upload-drop.js';
+import { acceptDrops, collectPicked } from './upload-drop.js';
 import { startUpload } from './upload-panel.js';
 
 /** @import { Chosen } from './upload-batch.js' */
@@ -96,8 +96,21 @@ function makeChooser(attributes, add, targetOf = () => currentTarget) {
 const chooseFiles = makeChooser({ id: 'files' }, addFiles);
 const choosePhotos = makeChooser({ id: 'photo-files', accept: 'image/*,video/*' }, addPhotos);
 const chooseForPhotos = makeChooser({ id: 'for-photos', accept: 'image/*,video/*' }, addPhotos, () => ({}));
-const chooseFolder = makeChooser({ id: 'folder', webkitdirectory: true }, addFiles);
+const chooseFilesOfFolder = makeChooser({ id: 'folder', webkitdirectory: true }, (chosen, target) => {
+  notify('This browser does not report empty subfolders. To include them, drop the folder on this page.', []);
+  addFiles(chosen, target);
+});
 acceptDrops(() => currentTarget, addFiles);
+
+/** Uses the folder picker where the browser has it, because a file input omits empty subfolders. */
+async function chooseFolder() {
+  /** @type {(() => Promise<FileSystemDirectoryHandle>) | undefined} */
+  const pick = Reflect.get(window, 'showDirectoryPicker');
+  if (!pick) return chooseFilesOfFolder();
+  const target = currentTarget;
+  const folder = await pick().catch((error) => (error.name === 'AbortError' ? null : Promise.reject(error)));
+  return folder && addFiles(await collectPicked(folder, folder.name, { files: [], emptyFolders: [] }), target);
+}
 
 /** Returns the button that uploads into the folder `Photos`, if this login may do that. */
 export function addPhotosButton() {

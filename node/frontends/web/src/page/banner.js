@@ -1,6 +1,6 @@
 // The status banner: one line with the daemon's headline and best remedy, which expands to show every finding and
 // remedy.
-import { formatTime, h, machineName, update } from './node.js';
+import { formatTime, h, logout, machineName, update } from './node.js';
 import { capitalized, redraw, withCode } from './parts.js';
 import { session } from './permissions.js';
 import { remedyButton, showRemedies } from './remedies.js';
@@ -129,5 +129,6 @@ export function showBanner({ safety, overview, machines, alerts = [], alone, wro
 export const showLevel = (level) => show(level, { headline: LEVELS[level] }, ownerHint(level), []);
 
 export function showDisconnected() {
-  show('warning', { headline: 'This machine is not responding; retrying …' }, [], []);
+  const headline = logout.isExpected ? 'This browser is logged out' : 'This machine is not responding; retrying …';
+  show('warning', { headline }, [], []);
 }

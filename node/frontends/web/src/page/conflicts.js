@@ -46,15 +46,16 @@ function resolve(sides, choice) {
  * @param {string} name
  * @param {FileSide[]} sides The first is the file at its original path, and the others are its conflict copies.
  * @param {FileSide} kept
+ * @param {string} [writer]
  */
-async function keepFile(name, sides, kept) {
+async function keepFile(name, sides, kept, writer) {
   const lines = await resolve(sides, { reference: kept.reference, keep: kept.label });
   const [file] = sides;
   const undo = async () => {
     const paths = sides.slice(kept === file ? 1 : 0).map(({ path }) => path);
     notify(`Restored all versions of ${file.path} in ${name}.`, await restorePaths(lines[0].before, paths));
   };
-  notify(`Kept ${file.path} from ${kept.label}.`, lines, undo);
+  notify(`Kept ${file.path} from ${writer}.`, lines, undo);
 }
 
 /**
@@ -99,6 +100,17 @@ async function keepAllVersions([current, ...others]) {
 }
 
 /**
+ * Returns the machine that first saved the content that a path has. The machine that merged or restored it is the
+ * writer of the version, and may be the writer of the other side too.
+ * @param {string} reference
+ */
+async function firstWriter(reference) {
+  const [{ cid }, lines] = await Promise.all([itemAt(reference), get('history', { reference })]);
+  const first = lines.findLast((/** @type {Version} */ line) => line.cid === cid && !line.removed);
+  return first && (first.device ?? publisherName(first));
+}
+
+/**
  * @param {FileConflict} conflict
  * @returns {Promise<Choice>}
  */
@@ -112,12 +124,15 @@ async function fileSides({ name, path, label, copies }) {
     return { ...copy, reference, item: await itemAt(reference) };
   }));
   const previews = await glimpses(sides);
+  const isAmbiguous = copies.some((copy) => copy.label === label);
+  const writer = isAmbiguous && await firstWriter(sides[0].reference).catch(() => null);
   const shown = sides.map((side, index) => ({
     ...side,
+    label: (!index && writer) || side.label,
     time: side.item.modified ?? side.time,
     href: entryAddress(current, side.path.split('/')),
     preview: previews[index],
-    keep: side.item.refusal || !side.label ? null : () => keepFile(name, sides, side),
+    keep: side.item.refusal || !side.label ? null : () => keepFile(name, sides, side, (!index && writer) || side.label),
   }));
   return { sides: shown, keepAll: () => keepAllFiles(sides) };
 }
@@ -135,6 +150,19 @@ async function ownFiles(own, other) {
     h('span', { 'data-change': change }, change === 'changed' ? 'Differs' : 'Only here'), ' ',
     h('a', { href: versionAddress(own, path.split('/')) }, path));
   return files.length ? longList(files, row, { shown: 8 }, 'change-list') : note('No files are unique to this one.');
+}
+
+/**
+ * Returns the machine that wrote what distinguishes the version `own` from `other`.
+ * @param {Version} own
+ * @param {Version} other
+ */
+async function writerOf(own, other) {
+  if (own.publisher !== other.publisher) return publisherName(own);
+  const changes = await changesOf({ older: other, newer: own, inside: [] }).catch(() => []);
+  const file = changes.find(({ change }) => change === 'changed') ?? changes.find(({ change }) => change === 'added');
+  const writer = file && await firstWriter(exactReference(own, [file.path])).catch(() => null);
+  return writer || publisherName(own);
 }
 
 /**
@@ -156,8 +184,9 @@ async function nameSides(line) {
   const previews = sides.every(({ item }) => item.kind === 'directory')
     ? await Promise.all(sides.map((_, index) => compare(index).catch(errorText)))
     : await glimpses(sides);
+  const writers = await Promise.all(sides.map(({ version }, index) => writerOf(version, sides[index ? 0 : 1].version)));
   const shown = sides.map(({ version, item }, index) => ({
-    label: publisherName(version),
+    label: writers[index],
     time: version.time,
     item,
     href: versionAddress(version),

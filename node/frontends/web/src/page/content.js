@@ -112,7 +112,7 @@ export function scheduleLoad() {
 }
 
 /** Returns an entry's searchable text, which is cached. */
-const searchText = (entry) => (entry.searchText ??= fold(`${entry.name} ${entry.publisher_label ?? ''} ${entry.cid}`));
+const searchText = (entry) => (entry.searchText ??= fold(`${entry.name} ${entry.publisher_label ?? ''}`));
 
 /** Turns a line of `find` into a row, unless it is a whole entry, which has its row already. */
 function foundRow({ path, reference, name, kind, size }) {
@@ -143,7 +143,7 @@ function searchFolders() {
 
 function applySearch() {
   const hasWords = wordsTest(search.text);
-  const shown = search.text ? all.filter((entry) => hasWords(searchText(entry))) : [...all];
+  const shown = search.text ? all.filter((entry) => entry.cid === search.text || hasWords(searchText(entry))) : [...all];
   const compare = COMPARISONS[place.sort];
   const sign = place.descending ? -1 : 1;
   shown.sort((a, b) => (b.kind === 'directory') - (a.kind === 'directory') || sign * compare(a, b));

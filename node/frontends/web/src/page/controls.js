@@ -25,14 +25,14 @@ const MARGIN = 4;
 export const offered = (actions) => actions.flatMap((action) => action || []);
 
 /**
- * @param {keyof GLYPHS} name
+ * @param {keyof typeof GLYPHS} name
  * @returns {SVGElement}
  */
 export const glyph = (name) => h('svg', { viewBox: '0 0 16 16', class: 'icon glyph', 'aria-hidden': 'true' },
   h('path', { d: GLYPHS[name] }));
 
 /**
- * @param {keyof GLYPHS} name
+ * @param {keyof typeof GLYPHS} name
  * @param {string} label
  * @param {() => unknown} onclick
  * @returns {HTMLButtonElement}
@@ -44,7 +44,7 @@ export const glyphButton = (name, label, onclick) => h('button',
  * Returns a button that opens a menu. The actions are created each time the menu opens, so they are never stale.
  * @param {string} label
  * @param {() => Actions | Promise<Actions>} actions
- * @param {keyof GLYPHS} name
+ * @param {keyof typeof GLYPHS} name
  */
 export function menuButton(label, actions, name = 'more') {
   const button = glyphButton(name, label, async () => {

@@ -3,7 +3,9 @@ import { byId, errorText, h, warningsText } from './node.js';
 
 /** Opens a dialog whose button runs `action`. If that fails, the dialog shows why and stays open. */
 export function openDialog(title, content, verb, action) {
-  const [submit, failure] = [h('button', { class: 'primary' }, verb), h('div')];
+  // The second half of the double click that opened the dialog must not confirm it.
+  const onclick = (event) => event.detail > 1 && event.preventDefault();
+  const [submit, failure] = [h('button', { class: 'primary', onclick }, verb), h('div')];
   const onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = true;
@@ -43,9 +45,9 @@ export function askName(title, verb, value, action) {
 
 /** Returns a button that runs `action`, one run at a time, and reports its failure. */
 export function actionButton(text, action, attributes = {}) {
-  const onclick = async () => {
-    // A disabled button would lose the focus.
-    if (button.ariaDisabled) return;
+  const onclick = async (event) => {
+    // A disabled button would lose the focus. The second half of a double click may land on the next row's button.
+    if (button.ariaDisabled || event.detail > 1) return;
     button.ariaDisabled = 'true';
     try {
       await action();

@@ -4,14 +4,14 @@ import { discard } from './cells.js';
 import { glyph, menuButton, offered } from './controls.js';
 import { detailsSection } from './details.js';
 import { newFolder } from './edits.js';
-import { downloadAction, editActions, pinAction, shareAction } from './file-actions.js';
+import { downloadAction, editActions, eraseAction, pinAction, shareAction } from './file-actions.js';
 import { FolderView } from './folder-view.js';
 import { photosAction } from './hide-photos.js';
 import { historySection } from './history.js';
 import { errorText, h } from './node.js';
 import { seesPast } from './permissions.js';
 import { filePreview, noPreview } from './preview.js';
-import { address, currentRoute, parentLink } from './route.js';
+import { address, backLink, currentRoute, parentLink } from './route.js';
 import { nameOf } from './stored.js';
 import { syncPanel } from './sync-state.js';
 import { versionBanner } from './versions.js';
@@ -45,7 +45,7 @@ export class EntryPage {
     const { path } = route;
     this.#route = route;
     const parents = ['Files', ...path.slice(0, -1)].map((name, depth) => h('a', parentLink(route, depth), name));
-    const back = h('a', { id: 'back', class: 'button quiet square', ...parentLink(route, path.length - 1) },
+    const back = h('a', { id: 'back', class: 'button quiet square', ...backLink(route) },
       glyph('left'), h('span', { class: 'visually-hidden' }, 'Back'));
     const title = h('div', { class: 'title' },
       h('div', { class: 'breadcrumbs' }, parents), h('h2', { id: 'entry-title' }, path.at(-1)));
@@ -162,6 +162,7 @@ export class EntryPage {
     const leave = () => this.#leave();
     const more = menuButton('More actions', async () => [
       downloadAction(latest()), pinAction(latest()), await photosAction(latest()), ...editActions([latest()], leave),
+      eraseAction(latest(), leave),
     ]);
     const download = isFolder ? null : downloadAction(stored);
     if (download) {

@@ -1,6 +1,7 @@
 // The action buttons for stored files and folders. Actions that the daemon would refuse are not offered.
 import { actionButton, notify } from './dialog.js';
 import { move, rename } from './edits.js';
+import { eraseButton } from './erase.js';
 import { base, contentUrl, h, post } from './node.js';
 import { readOnly, seesAll, session } from './permissions.js';
 import { shareButton } from './share.js';
@@ -42,6 +43,15 @@ export function pinAction({ entry, inside }) {
   const pin = async () => notify(`Pinned ${entry.name}.`, await post('pin', { reference: entry.cid }));
   const title = 'Keep a whole copy on the machine that serves this page';
   return !inside.length && session.owner === true && actionButton('Pin', pin, { title });
+}
+
+/**
+ * @param {Stored} stored
+ * @param {() => unknown} done
+ */
+export function eraseAction(stored, done) {
+  const { entry, inside } = stored;
+  return inside.length > 0 && Boolean(entry.target) && eraseButton(lastingReference(stored), nameOf(stored), done);
 }
 
 /**

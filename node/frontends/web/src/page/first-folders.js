@@ -2,7 +2,7 @@
 import { formatSize, get, h } from './node.js';
 import { note } from './parts.js';
 import { answer, question, textField } from './questions.js';
-import { childPath, startSync } from './sync-start.js';
+import { childPath, requireFolder, startSync } from './sync-start.js';
 
 /** @import { FirstRunFacts } from './first-run.js' */
 /** @typedef {{ path: string, folders: string[] }} Home */
@@ -91,11 +91,17 @@ export class FolderQuestion {
     };
   }
 
-  async start() {
+  /** Throws if the folder that was typed cannot be synced. */
+  async check() {
     const other = this.#other.value.trim();
     if (other && ['~', this.#home.path].includes(other.replace(/[/\\]$/, ''))) {
       throw new Error('Your home folder contains keys and program settings. Choose folders inside it instead.');
     }
+    if (other) await requireFolder({ path: other, two_way: true });
+  }
+
+  async start() {
+    const other = this.#other.value.trim();
     for (const [name, { box, course }] of this.#offers) {
       if (!box.checked || box.disabled) continue;
       const request = { path: childPath(this.#home.path, name), name, two_way: true, yes: course === 'merged' };

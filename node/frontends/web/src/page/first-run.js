@@ -5,6 +5,7 @@ import { FolderQuestion } from './first-folders.js';
 import { copyButton } from './links.js';
 import { byId, formatSize, get, h, plural, post, update } from './node.js';
 import { capitalized, note, withCode } from './parts.js';
+import { loadFields, saveSettings } from './settings-form.js';
 import { answer, pause, question, screenOf, textField, untilStarted } from './questions.js';
 
 /**
@@ -14,6 +15,7 @@ import { answer, pause, question, screenOf, textField, untilStarted } from './qu
  * @property {boolean} has_met
  * @property {Record<string, number>} folders
  * @property {string[]} backups
+ * @property {string[]} other_labels
  * @property {string | null} alone
  * @property {'full' | 'light'} role
  * @property {'full' | 'light'} suggested_role
@@ -110,10 +112,16 @@ function copiesQuestion({ keepers, share_bytes: share, free_bytes: free }, keeps
       'No, only the folders that I sync', others));
 }
 
-/** @param {FirstRunFacts['role']} role */
-async function takeRole(role) {
-  await post('role', { role, apply: true });
-  await untilStarted(async () => (await loadFacts()).role === role);
+/**
+ * @param {FirstRunFacts['role']} role
+ * @param {string} [label] The machine's name, if it is to change.
+ */
+async function takeRole(role, label) {
+  const isNewRole = (await loadFacts()).role !== role;
+  if (!isNewRole && !label) return;
+  await saveSettings({ ...(isNewRole && { role }), ...(label && { label }) }).catch((error) => {
+    throw error.fields ? new Error(capitalized(Object.values(error.fields).join('; '))) : error;
+  });
 }
 
 /** Leaves a network that was created by mistake, and joins an existing one. */
@@ -159,16 +167,24 @@ export async function askFirstRun() {
   // Clearing the flag lets a user who chose wrongly reload the page to get the "Join it instead" button.
   sessionStorage.removeItem('network');
   const wayBack = h('p', {}, 'Does another machine have p2p-node? ', actionButton('Join it instead', joinInstead));
-  const content = [wayBack, recovery, copiesQuestion(facts, keeps), folders.element, room];
+  const [own] = await loadFields();
+  const label = textField({ name: 'label', value: own.value, required: true, disabled: Boolean(own.refusal) });
+  const taken = h('p', { class: 'warning', role: 'status' });
+  const naming = question('What is this machine called?',
+    h('label', { class: 'labelled' }, 'Name', label), note(own.help), taken);
+  const content = [wayBack, naming, recovery, copiesQuestion(facts, keeps), folders.element, room];
   show(screenOf('Set up this machine', content, 'Done', async () => {
-    // The role is set first, because changing it restarts the daemon, which would interrupt a first sync.
-    await takeRole(keeps.checked ? 'full' : 'light');
+    await folders.check();
+    // The settings come first, because changing them restarts the daemon, which would interrupt a first sync.
+    await takeRole(keeps.checked ? 'full' : 'light', label.value.trim() === own.value ? undefined : label.value);
     await folders.start();
     await post('first-run/finish', { remove_recovery_code: isSaved.checked });
     show();
   }));
   while (room.isConnected) {
     folders.show(facts);
+    const isTaken = facts.other_labels.includes(label.value.trim());
+    update(taken, [isTaken ? 'Another machine has this name. Choose one that tells them apart.' : '']);
     wayBack.hidden = hasJustChosen || !facts.founded || facts.has_met || Object.keys(facts.folders).length > 0;
     update(room, [roomNote(facts, folders.ticked(), keeps.checked)]);
     await pause();

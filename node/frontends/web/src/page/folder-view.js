@@ -1,7 +1,7 @@
 // Shows the contents of the open folder in the chosen order, and reloads them when the folder has a new version.
 import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
 import { actionButton } from './dialog.js';
-import { downloadAction, downloadZip, editActions, shareAction } from './file-actions.js';
+import { downloadAction, downloadZip, editActions, eraseAction, shareAction } from './file-actions.js';
 import { sizeText, typeIcon, typeOf } from './file-types.js';
 import { photosAction } from './hide-photos.js';
 import { Items, PAGE_ITEMS } from './items.js';
@@ -246,6 +246,7 @@ export class FolderView {
       await photosAction(stored),
       item.kind === 'file' && h('a', { href: this.addressOf(item.name) }, 'Versions and details'),
       ...editActions([stored], () => this.#listing.selection.clear()),
+      eraseAction(stored, () => this.#listing.selection.clear()),
     ];
   }
 }

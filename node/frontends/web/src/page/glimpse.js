@@ -1,6 +1,6 @@
 // Small previews of the versions in a conflict, which highlight where they differ.
 import { differingLines } from './line-diff.js';
-import { contentUrl, h } from './node.js';
+import { contentUrl, h, request } from './node.js';
 import { note } from './parts.js';
 
 /** @typedef {{ reference: string, item: import('./reports.js').Item }} Content */
@@ -17,7 +17,7 @@ const MAX_LINES = 300;
 async function linesOf({ reference, item }) {
   if (item.kind !== 'file') return null;
   if (!item.size) return [];
-  const response = await fetch(contentUrl(reference), { headers: { range: `bytes=0-${TEXT_BYTES - 1}` } });
+  const response = await request(contentUrl(reference), { headers: { range: `bytes=0-${TEXT_BYTES - 1}` } });
   if (!response.ok) return null;
   // The range may end inside a character.
   const text = new TextDecoder().decode(await response.arrayBuffer(), { stream: true });

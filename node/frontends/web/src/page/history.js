@@ -20,11 +20,17 @@ import { entryAddress, returnToCurrent, versionAddress } from './versions.js';
 const FIRST_ROWS = 5;
 
 /**
+ * @param {Version} line
+ * @param {string[]} inside
+ */
+const isFormerPath = ({ path }, inside) => path !== undefined && path.normalize() !== inside.join('/').normalize();
+
+/**
  * @param {Past} past
  * @param {Version} line
  */
 function folderChanges({ entry, inside, lines }, line) {
-  if (line.removed || line.change === 'added') return null;
+  if (line.removed || line.change === 'added' || line.change === 'moved') return null;
   const heads = entry.heads.map((head) => exactReference(head));
   // The comparison skips heads, because a head cannot be the predecessor of another version.
   const older = lines.slice(lines.indexOf(line) + 1)
@@ -39,14 +45,16 @@ function folderChanges({ entry, inside, lines }, line) {
  * @param {Past} past
  * @param {Version} line
  */
-function versionActions({ entry, inside, isFolder, lines, refusal }, line) {
+function versionActions({ entry, inside: asked, isFolder, lines, refusal }, line) {
   if (line.removed || line.current) return [];
+  const inside = line.path?.split('/') ?? asked;
   const href = contentUrl(exactReference(line, inside), { download: true });
   const label = `Download version ${line.version}`;
   const download = h('a', { href, class: 'button quiet', 'aria-label': label }, 'Download');
   const isSame = lines.some(({ current, cid }) => current && cid === line.cid);
-  const text = isFolder ? 'Restore' : 'Restore this file';
-  const restore = refusal ? null : restoreButton(entry, line, { inside, text, done: returnToCurrent(entry, inside) });
+  const plain = isFolder ? 'Restore' : 'Restore this file';
+  const text = isFormerPath(line, asked) ? `Restore as ${inside.at(-1)}` : plain;
+  const restore = refusal ? null : restoreButton(entry, line, { inside, text, done: returnToCurrent(entry, asked) });
   return isSame ? [note('Same as the current one')] : [isFolder ? null : download, restore];
 }
 
@@ -55,17 +63,20 @@ function versionActions({ entry, inside, isFolder, lines, refusal }, line) {
  * @param {Version} line
  */
 function versionRow(past, line) {
-  const { entry, inside } = past;
+  const { entry } = past;
+  const inside = line.path?.split('/') ?? past.inside;
   const title = `Version ${line.version}`;
   const href = line.current ? entryAddress(entry, inside) : versionAddress(line, inside);
   const change = line.removed ? 'removed' : line.change;
-  const event = `${change ? capitalized(changeWord(change)) : 'Saved'} on ${line.device ?? publisherName(line)}`;
+  const verb = change ? capitalized(changeWord(change)) : 'Saved';
+  const event = `${line.moved_to ? `Moved to ${line.moved_to}` : verb} on ${line.device ?? publisherName(line)}`;
   return record({
     text: [
       h('strong', {}, line.removed ? title : h('a', { href }, title)),
       line.current ? ' (current)' : null,
+      isFormerPath(line, past.inside) ? `, as ${line.path}` : null,
       note(`${event}, ${formatTime(line.time)}`, line.removed ? null : ` · ${formatSize(line.size)}`),
-      past.isFolder ? folderChanges(past, line) : null,
+      past.isFolder ? folderChanges({ ...past, inside }, line) : null,
     ],
     actions: versionActions(past, line),
   });

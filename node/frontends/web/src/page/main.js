@@ -1,11 +1,12 @@
 // Switches between the views, receives live updates and shows the daemon's verdict.
 import { showBanner, showDisconnected, showLevel } from './banner.js';
-import { byId, get, machineName, update } from './node.js';
+import { byId, get, machineName, sharedLabels, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { invalidateEntry } from './entry.js';
 import { askFirstRun } from './first-run.js';
-import { showMachine, showRole } from './machine.js';
+import { showMachine } from './machine.js';
+import { showRejoin } from './lock-out.js';
 import { session } from './permissions.js';
 import { currentRoute, recordParents } from './route.js';
 import { showOtherView, updateOtherViews } from './views.js';
@@ -34,12 +35,16 @@ function showView(event) {
 
 function onSnapshot(snapshot) {
   const { status } = snapshot;
+  const shared = status.machines.filter((machine) => machine.has_namesake).map(({ label }) => label);
+  if (shared.some((label) => !sharedLabels.has(label))) scheduleLoad();
+  sharedLabels.clear();
+  for (const label of shared) sharedLabels.add(label);
   update(byId('name'), [`${status.network} · ${machineName(status.peer_id, status.label)}`]);
   showBanner(status, snapshot.remedies);
   document.body.toggleAttribute('data-pair', status.overview.is_pair);
   document.body.dataset.network = status.private ? 'private' : 'open';
   showNetwork(snapshot);
-  showRole(status.role);
+  showRejoin(snapshot.needs_join_code);
   updateOtherViews(snapshot);
   const before = syncing;
   syncing = JSON.stringify(status.machines.flatMap(({ folders }) => folders.map(({ name }) => name)));

@@ -1,10 +1,10 @@
 // The table of machines, adding and excluding machines, and the technical details.
 import { showArchives } from './archives.js';
-import { showBackups } from './backups.js';
-import { actionButton, notify, openDialog } from './dialog.js';
+import { actionButton, openDialog } from './dialog.js';
 import { whatIfButton } from './drill.js';
 import { forgetButton } from './forget-machine.js';
 import { copyField } from './links.js';
+import { lockOut } from './lock-out.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
 import { redraw } from './parts.js';
 import { session } from './permissions.js';
@@ -28,10 +28,9 @@ export function showNetwork(snapshot) {
     rates.splice(0, rates.length - SAMPLES);
   }
   latest = snapshot;
-  setRows('machines', status.machines.map((machine) => machineRow(machine, status.private)));
+  setRows('machines', status.machines.map((machine) => machineRow(machine, status.private && !snapshot.needs_join_code)));
   showSites(status);
   showArchives(status);
-  showBackups(status);
   showDetails();
 }
 
@@ -54,12 +53,12 @@ function stateName({ state, role, disk, incompatible }) {
   return state.replace('_', ' ');
 }
 
-function machineRow(machine, isPrivate) {
+function machineRow(machine, isMember) {
   const { peer_id: id, state } = machine;
   const folders = machine.folders.map(({ name, summary, last_save: saved }) => (
     h('div', { class: 'muted folder-state', title: `${summary} (last saved ${saved ? formatTime(saved) : 'never'})` }, `${name}: ${summary}`)));
   const notes = [machine.version ? h('div', { class: 'muted' }, machine.version) : null, ...folders];
-  const canExclude = session.owner && isPrivate && !machine.this && state !== 'excluded';
+  const canExclude = session.owner && isMember && !machine.this && state !== 'excluded';
   return tableRow(
     [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null, ...notes],
     h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, stateName(machine)),
@@ -79,9 +78,8 @@ function exclude({ peer_id: id, label }) {
       'Open p2p-node again to log in. Phones stay logged in.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
-  openDialog(`Lock out ${name}?`, content, 'Lock out', async () => {
-    notify(`${name} is locked out.`, await post('network/rotate', { recovery: input.value.trim(), without: [id] }));
-  });
+  openDialog(`Lock out ${name}?`, content, 'Lock out', () => (
+    lockOut(`${name} is locked out`, () => post('network/rotate', { recovery: input.value.trim(), without: [id] }))));
 }
 
 async function joinInstructions() {

@@ -37,9 +37,19 @@ export function update(element, children) {
 /** Number of lines parsed before the page handles input again. */
 const BATCH_LINES = 4096;
 
+/** A lock-out logs this browser out. The page then stays, so that its result can be read. */
+export const logout = { isExpected: false };
+
+/** Like `fetch`, with an error that a person can act on if the daemon does not answer. */
+export function request(url, options) {
+  return fetch(url, options).catch((error) => {
+    throw error instanceof TypeError ? new Error('p2p-node is not responding. Check that it runs on that machine, and try again.') : error;
+  });
+}
+
 /** Parses a response of JSON lines. Throws the daemon's error, if any. */
 async function parseLines(response) {
-  if (response.status === 401) {
+  if (response.status === 401 && !logout.isExpected) {
     location.reload();
   }
   const text = (await response.text()).split('\n').filter(Boolean);
@@ -51,20 +61,20 @@ async function parseLines(response) {
   const failed = all.find((line) => line.error);
   if (failed) {
     const { kind, message, hint } = failed.error;
-    throw Object.assign(new Error([message, hint].filter(Boolean).join('; ')), { kind, hint, reason: message, followUp: failed.follow_up });
+    throw Object.assign(new Error([message, hint].filter(Boolean).join('; ')), { kind, hint, reason: message, followUp: failed.follow_up, fields: failed.fields });
   }
   return all;
 }
 
 /** Runs a read-only command. */
 export async function get(command, query = {}, signal) {
-  return parseLines(await fetch(`api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
+  return parseLines(await request(`api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
 }
 
 /** Runs a command that changes something. */
 export async function post(command, body = {}) {
   const headers = { 'content-type': 'application/json' };
-  return parseLines(await fetch(`api/v1/${command}`, { method: 'POST', headers, body: JSON.stringify(body) }));
+  return parseLines(await request(`api/v1/${command}`, { method: 'POST', headers, body: JSON.stringify(body) }));
 }
 
 /** Returns the URL that serves a file or folder. */
@@ -126,7 +136,13 @@ const SHAPES = {
 };
 export const icon = (kind) => h('svg', { viewBox: '0 0 16 16', class: 'icon', role: 'img', 'aria-label': kind }, h('path', { d: SHAPES[kind] ?? SHAPES.file }));
 
-/** Returns a machine's label, or else the end of its id. */
-export const machineName = (id, label) => label || `…${id.slice(-8)}`;
+/** The labels that several machines have. */
+export const sharedLabels = new Set();
+
+/** Returns a machine's label, with the end of its id if it has no label of its own. */
+export function machineName(id, label) {
+  const end = `…${id.slice(-8)}`;
+  return sharedLabels.has(label) ? `${label} (${end})` : label || end;
+}
 
 export const publisherName = (line) => machineName(line.publisher, line.publisher_label);

@@ -1,6 +1,6 @@
 // Shows a file in the page: a picture, a video, audio, a PDF or text.
 import { typeIcon } from './file-types.js';
-import { contentUrl, formatSize, h } from './node.js';
+import { contentUrl, formatSize, h, request } from './node.js';
 import { thumbnailRefusal } from './photo-texts.js';
 import { contentReference, nameOf, thumbnailUrl } from './stored.js';
 
@@ -87,7 +87,7 @@ function decodeText(bytes, isPart) {
 export async function filePreview(stored, signal) {
   if (stored.item.size === 0) return noPreview(stored, 'This file is empty.');
   const url = contentUrl(contentReference(stored));
-  const response = await fetch(url, { headers: { range: `bytes=0-${TEXT_BYTES - 1}` }, signal });
+  const response = await request(url, { headers: { range: `bytes=0-${TEXT_BYTES - 1}` }, signal });
   if (!response.ok) throw new Error('No connected machine has this file.');
   const type = response.headers.get('content-type') ?? '';
   const bytes = new Uint8Array(await response.arrayBuffer());

@@ -35,6 +35,12 @@ export function textField(attributes) {
 }
 
 /**
+ * Returns the text of a field, or undefined if it was left empty.
+ * @param {HTMLInputElement} field
+ */
+export const optional = (field) => field.value.trim() || undefined;
+
+/**
  * Returns a form whose button runs `action`. If the action fails, the form shows the error and keeps its input.
  * @param {string} title
  * @param {Child[]} content
@@ -54,9 +60,7 @@ export function screenOf(title, content, verb, action) {
       await action();
       outcome.replaceChildren();
     } catch (error) {
-      // `fetch` throws a `TypeError` if the server is unreachable.
-      const gone = error instanceof TypeError && new Error('p2p-node is not running. Open it again.');
-      outcome.replaceChildren(errorText(gone || error));
+      outcome.replaceChildren(errorText(error));
     }
     submit.disabled = false;
   };

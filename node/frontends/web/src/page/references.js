@@ -42,3 +42,21 @@ export const itemAt = (reference) => browse(reference, { limit: 0 });
 export function exists(reference) {
   return itemAt(reference).then(() => true, (error) => (error.kind === 'not_found' ? false : Promise.reject(error)));
 }
+
+/**
+ * Returns where a folder is now, if it was renamed or moved away from `reference`.
+ * @param {string} reference
+ * @returns {Promise<string | null>}
+ */
+export async function followMove(reference) {
+  if (await exists(reference)) return null;
+  const [last] = await get('history', { reference, brief: true }).catch(() => []);
+  let moved = last?.moved_to && reference.slice(0, -last.path.length) + last.moved_to;
+  if (!moved) {
+    // The reference begins with a machine, followed by the name.
+    const parts = reference.split('/');
+    const gone = (await get('ls-removed')).find((line) => line.moved_to && parts.slice(0, 2).includes(line.name));
+    moved = gone && [gone.moved_to, ...parts.slice(parts.indexOf(gone.name) + 1)].join('/');
+  }
+  return moved && await exists(moved) ? moved : null;
+}

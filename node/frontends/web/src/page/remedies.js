@@ -1,5 +1,8 @@
 // Shows the health check's remedies: a button if this login can apply the remedy, and otherwise whom to ask.
 import { actionButton, notify, openDialog } from './dialog.js';
+import { askToErase } from './erase.js';
+import { folderOutcome } from './folder-questions.js';
+import { lockOut } from './lock-out.js';
 import { h, post } from './node.js';
 import { capitalized, note, record, redraw, withCode } from './parts.js';
 import { textField } from './questions.js';
@@ -17,10 +20,12 @@ import { textField } from './questions.js';
  * @property {string | null} outcome
  * @property {boolean} needs_recovery_code
  * @property {boolean} is_dismissal
+ * @property {boolean} logs_out
  */
 
 /** @typedef {{ way: 'add_machine' | 'by_hand' | 'owner' | 'this_machine' | 'terminal' }} OtherWay */
-/** @typedef {{ advice: string } & (RemedyButton | OtherWay | { way: 'other_machine', machine: string })} Advice */
+/** @typedef {{ way: 'other_machine', machine: string } | { way: 'erase', name: string }} NamedWay */
+/** @typedef {{ advice: string } & (RemedyButton | OtherWay | NamedWay)} Advice */
 
 const list = /** @type {HTMLElement} */ (document.getElementById('remedies'));
 
@@ -28,10 +33,16 @@ const list = /** @type {HTMLElement} */ (document.getElementById('remedies'));
  * @param {Advice & RemedyButton} remedy
  * @param {string} recovery
  */
-async function press({ advice, trouble, outcome, then, is_dismissal: isDismissal }, recovery = '') {
-  const lines = await post('remedy', { advice, trouble, recovery });
+async function press({ advice, trouble, outcome, then, is_dismissal: isDismissal, logs_out: logsOut }, recovery = '') {
+  const send = () => post('remedy', { advice, trouble, recovery });
+  if (logsOut) {
+    await lockOut(outcome ?? 'Done', send);
+    return;
+  }
+  const lines = await send();
+  const folder = lines[0].results.findLast((/** @type {object} */ result) => 'two_way' in result);
   const next = then.length ? ` Now ${then.join(', then ')}.` : '';
-  notify(isDismissal ? 'Dismissed.' : `${outcome ?? 'Done.'}${next}`, lines);
+  notify(isDismissal ? 'Dismissed.' : `${folder ? folderOutcome(folder) : outcome ?? 'Done.'}${next}`, lines);
 }
 
 /** @param {Advice & RemedyButton} remedy */
@@ -61,6 +72,10 @@ function showJoinCode() {
  */
 export function remedyButton(line) {
   if (line.way === 'add_machine') return actionButton('Add a machine', showJoinCode);
+  if (line.way === 'erase') {
+    const ask = () => askToErase('Erase it here too?', { reference: line.name, confirm: true });
+    return actionButton('Review the erasure', ask, { 'data-key': line.name });
+  }
   if (line.way !== 'button') return null;
   const action = () => (line.is_dismissal ? press(line) : confirm(line));
   // `update` keeps an element that looks unchanged, so `data-key` distinguishes buttons for different remedies.
@@ -80,6 +95,8 @@ function row(line) {
     }
     case 'add_machine':
       return record({ key, text: ['For one more copy:'], actions: [remedyButton(line)] });
+    case 'erase':
+      return record({ key, text: [`Another machine is erasing in ${line.name}.`], actions: [remedyButton(line)] });
     case 'other_machine': return told(`Open p2p-node on ${line.machine}, or ask the person who uses it.`);
     case 'this_machine': return told('Ask the person who runs p2p-node on this machine to do this.');
     case 'terminal': return told('This needs a terminal.');

@@ -14,6 +14,8 @@
  * @property {boolean} [removed]
  * @property {boolean} [current]
  * @property {ChangeKind} [change]
+ * @property {string} [path]
+ * @property {string} [moved_to]
  * @property {Record<ChangeKind, number>} [changes]
  */
 
@@ -84,6 +86,8 @@
  * @property {{ what: string, loss: string }[]} [unreadable_records]
  * @property {Receiver[]} [receivers]
  * @property {Drill} [drill]
+ * @property {string} peer_id
+ * @property {import('./backups.js').Backup[]} backups
  */
 
 export {};

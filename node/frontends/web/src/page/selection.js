@@ -1,7 +1,7 @@
 // Tracks the selected items of a list, and shows the action bar for them.
 import { glyphButton, offered } from './controls.js';
 import { notifyError } from './dialog.js';
-import { h } from './node.js';
+import { h, itemsText } from './node.js';
 import { indexOfCell } from './virtual-list.js';
 
 /** @import { Actions } from './controls.js' */
@@ -51,17 +51,22 @@ export class ItemSelection {
     this.#render();
   }
 
-  /**
-   * Updates the selection for a new version of the list. Deleted items can be detected only if the whole list is
-   * loaded.
-   */
-  revise() {
+  /** Updates the selection for a new version of the list, which may lack some of the selected items. */
+  async revise() {
     if (!this.#chosen.size) return;
-    const { loaded, count } = this.#list.items;
-    const remaining = loaded.filter((item) => this.has(item));
-    if (loaded.length === count) this.#chosen.clear();
-    for (const item of remaining) this.#chosen.set(item.key, item);
+    const { items } = this.#list;
+    const remaining = () => items.loaded.filter((item) => this.has(item));
+    // An item that is not among those loaded may only be further down.
+    if (remaining().length < this.#chosen.size && items.loaded.length < items.count) {
+      await items.load(0, Infinity).catch(notifyError);
+      if (items !== this.#list.items || items.loaded.length < items.count) return;
+    }
+    const gone = new Map(this.#chosen);
+    this.#chosen = new Map(remaining().map((item) => [item.key, item]));
+    for (const key of this.#chosen.keys()) gone.delete(key);
     this.#render();
+    const names = [...gone.values()].map(({ name }) => name);
+    if (names.length && this.#chosen.size) this.#count.append(` (${itemsText(names)} no longer here)`);
   }
 
   /**

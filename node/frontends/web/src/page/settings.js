@@ -1,15 +1,14 @@
-// The basic settings that the dashboard can change: how devices connect to this machine, and the address for alerts.
+// The settings for how phones and other devices connect to this machine.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { choice } from './login-form.js';
-import { h, post } from './node.js';
+import { h, post, request } from './node.js';
 import { note, record, redraw } from './parts.js';
 import { session } from './permissions.js';
-
-const RESTART = 'p2p-node will restart on this machine, which interrupts its uploads and mounts.';
+import { RESTART } from './settings-form.js';
 
 const body = h('div');
 export const settingsSection = h('div', { id: 'reach', class: 'topic', hidden: !session.owner },
-  h('h3', {}, 'Phones and alerts'), body);
+  h('h3', {}, 'Access from phones'), body);
 
 /** @param {boolean} isWanted */
 export async function askPhoneAccess(isWanted) {
@@ -17,7 +16,7 @@ export async function askPhoneAccess(isWanted) {
   const effect = isWanted
     ? 'Devices on any network that this machine joins will be able to log in to the dashboard and WebDAV.'
     : 'Other devices will lose access to the dashboard, WebDAV and restic on this machine. Their logins are kept.';
-  const { https } = Object.fromEntries(await (await fetch('api/v1/settings')).json());
+  const { https } = Object.fromEntries(await (await request('api/v1/settings')).json());
   const encrypts = h('input', { type: 'checkbox', checked: isWanted && https !== 'true' });
   const offer = encrypts.checked ? choice(encrypts, 'Use HTTPS; each device accepts a certificate once') : null;
   openDialog(`${verb} phone access?`, [h('p', {}, effect), offer, note(RESTART)], verb, async () => {
@@ -51,24 +50,6 @@ function askOutsideAddress(value) {
   });
 }
 
-function askAlertAddress() {
-  const input = h('input', { inputmode: 'url', required: true, autocapitalize: 'off' });
-  const content = [
-    h('p', {}, 'Alerts about any machine are posted to this address: an ntfy topic, or a Slack or Discord webhook.'),
-    h('label', { class: 'labelled' }, 'Address', input),
-    note(RESTART),
-  ];
-  openDialog('Alert address', content, 'Save', async () => {
-    notify('Saved. Under Machines, you can send a test alert.', await post('setting', { alert_url: input.value }));
-  });
-}
-
-function askToEndAlerts() {
-  openDialog('Remove the alert address?', note(RESTART), 'Remove', async () => {
-    notify('The alert address was removed.', await post('setting', { alert_url: '' }));
-  });
-}
-
 /**
  * @param {string} title
  * @param {string} state
@@ -83,11 +64,10 @@ function row(title, state, actions) {
  *   addresses.
  */
 export function showSettings(settings) {
-  const { http, 'http-origin': origins, 'outside-address': outside, 'alert-url': alertUrl } = settings;
+  const { http, 'http-origin': origins, 'outside-address': outside } = settings;
   const isSecure = settings.https === 'true';
   const isOpen = http !== null && !/^(127\.|\[::1\])/.test(http);
   const access = isOpen ? 'On: devices on this network can log in.' : 'Off: only this machine can open the dashboard.';
-  const hasAddress = alertUrl !== 'none';
   redraw(body, [
     session.on_machine ? null : note('Change these in a browser on the machine itself, or in its settings file.'),
     h('ul', { class: 'records' },
@@ -99,10 +79,6 @@ export function showSettings(settings) {
       ]),
       row('Outside address', outside ?? 'Not set.', [
         actionButton('Edit', () => askOutsideAddress(outside ?? ''), { 'aria-label': 'Edit the outside address' }),
-      ]),
-      row('Alert address', hasAddress ? `Alerts are posted to ${alertUrl}.` : 'None.', [
-        hasAddress ? actionButton('Remove', askToEndAlerts, { class: 'quiet' }) : null,
-        actionButton(hasAddress ? 'Change' : 'Set an address', askAlertAddress),
       ])),
   ]);
 }

@@ -12,7 +12,7 @@ const REACH = { machine: 'The link works only on the machine itself.', network: 
 const ASK_OWNER = ' To share it more widely, ask the owner of these files.';
 
 /**
- * @param {import('./links.js').Link & { reach?: keyof REACH }} link
+ * @param {import('./links.js').Link & { reach?: keyof typeof REACH }} link
  * @param {string} name
  */
 function showLink({ url, until, warnings = [], reach }, name) {

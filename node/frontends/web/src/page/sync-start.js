@@ -27,7 +27,7 @@ export function childPath(folder, name) {
  * @param {HTMLInputElement} input
  * @param {string} [name] The stored folder to download. It is placed in a subfolder of the chosen folder.
  */
-function diskBrowser(input, name) {
+export function diskBrowser(input, name) {
   const list = h('div', { class: 'disk-folders', role: 'group', 'aria-label': 'Folders', tabindex: -1 });
   let walks = 0;
   /** @type {(path: string, ...text: (Node | string)[]) => HTMLElement} */
@@ -76,6 +76,18 @@ async function runFirstSync(request) {
   }
 }
 
+/**
+ * Throws if a typed path is neither a folder nor the place for a stored one. Syncing it would create an empty folder,
+ * and the user would believe that their files are synced.
+ * @param {SyncRequest} request
+ */
+export async function requireFolder({ path, name = path.trim().split(/[/\\]/).findLast(Boolean), two_way: twoWay }) {
+  const error = await get('local-folders', { path }).then(() => null, (failure) => failure);
+  if (!error) return;
+  const isStored = twoWay && (await get('ls')).some((line) => line.name.normalize() === name?.normalize());
+  if (error.kind !== 'not_found' || !isStored) throw error;
+}
+
 /** @param {SyncRequest} request */
 export async function startSync(request) {
   const finished = runFirstSync(request);
@@ -105,6 +117,9 @@ export function askFolderToSync(allowsTwoWay, name) {
     allowsTwoWay && !name ? direction : null,
     name ? null : h('label', { class: 'labelled' }, 'Stored as', storedName),
   ];
-  openDialog(`Sync ${name ?? 'a folder'}`, content, 'Start syncing', () => (
-    startSync({ path: path.value, name: storedName.value.trim() || undefined, two_way: twoWay.checked })));
+  openDialog(`Sync ${name ?? 'a folder'}`, content, 'Start syncing', async () => {
+    const request = { path: path.value, name: storedName.value.trim() || undefined, two_way: twoWay.checked };
+    await requireFolder(request);
+    await startSync(request);
+  });
 }

@@ -1,5 +1,6 @@
 // Shows the state of synced folders on all machines, with controls for this machine's folders.
 import { actionButton, notify, openDialog } from './dialog.js';
+import { answerButtons } from './folder-questions.js';
 import { byId, formatTime, h, plural, post } from './node.js';
 import { capitalized, note, peerNames, record, redraw, withCode } from './parts.js';
 import { session } from './permissions.js';
@@ -67,10 +68,9 @@ function headline(all) {
 }
 
 /** @param {LocalFolder} folder */
-function controls({ name, path, state, confirm }) {
-  const answer = async () => notify(`${name} is saved.`, await post('sync-confirm', { name, state }));
-  const question = confirm ? actionButton(confirm, answer) : null;
-  if (!canSync()) return [question];
+function controls(folder) {
+  const { name, path, state } = folder;
+  if (!canSync()) return answerButtons(folder);
   const paused = state !== 'paused';
   const toggle = async () => {
     notify(`${paused ? 'Paused' : 'Resumed'} ${name}.`, await post('folder-pause', { name, paused }));
@@ -80,7 +80,7 @@ function controls({ name, path, state, confirm }) {
     notify(`${name} is no longer synced on this machine.`, await post('folder-stop', { name }));
   });
   return [
-    question,
+    ...answerButtons(folder),
     actionButton(paused ? 'Pause' : 'Resume', toggle),
     actionButton('Stop syncing', stop, { class: 'quiet' }),
   ];

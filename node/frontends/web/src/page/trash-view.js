@@ -1,6 +1,7 @@
 // The Trash view: removed names, dropped versions, and paths that were deleted inside folders, newest first.
 import { fold, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
+import { eraseButton } from './erase.js';
 import { sizeText, typeIcon } from './file-types.js';
 import { base, byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
 import { blankState, longList, note, peerNames, record, redraw, reloader } from './parts.js';
@@ -11,7 +12,8 @@ import { restore } from './trash.js';
 import { entryAddress } from './versions.js';
 
 /** @import { CatalogueLine, Peer } from './reports.js' */
-/** @typedef {{ name: string, kind: string, cid: string, size: number, updated: string, reference: string }} Removed */
+/** @typedef {{ name: string, kind: string, cid: string, size: number, updated: string, reference: string }} Trashed */
+/** @typedef {Trashed & { moved_to?: string }} Removed */
 /** @typedef {Removed & { scope: string, until: string, versions: number, waits_for: Peer[] }} RemovedName */
 /** @typedef {Removed & { path: string, until: string, folder: CatalogueLine, refusal: string | null }} RemovedPath */
 
@@ -21,6 +23,8 @@ import { entryAddress } from './versions.js';
 const FOLDER_STEP = 50;
 /** The interval at which partial results are shown while folders are being searched. */
 const PROGRESS_MS = 500;
+// The most time between the two halves of a move.
+const MOVE_MS = 120_000;
 
 const extent = { shown: 100 };
 let folderLimit = FOLDER_STEP;
@@ -39,6 +43,15 @@ filter.hidden = true;
 filter.addEventListener('input', draw);
 byId('trash')?.append(h('div', { id: 'removed', class: 'stack' }, filter, selectionBar, list, remarks));
 
+/**
+ * @param {Removed} line
+ * @param {string} verb What happened to it, unless it was moved.
+ */
+function departure({ moved_to: place, updated }, verb) {
+  const move = place?.includes('/') ? `Moved to ${place.replaceAll('/', ' / ')},` : `Renamed to ${place},`;
+  return `${place ? move : verb} ${formatTime(updated)}`;
+}
+
 /** @param {RemovedName} line */
 function nameRow(line) {
   const onRestore = async () => {
@@ -52,7 +65,7 @@ function nameRow(line) {
     symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, line.name),
-      note(`Removed ${formatTime(line.updated)} · ${formatSize(line.size)} · ${plural(line.versions, 'version')}`),
+      note(`${departure(line, 'Removed')} · ${formatSize(line.size)} · ${plural(line.versions, 'version')}`),
       note(`Kept until ${formatTime(line.until)}${fate} ${peerNames(line.waits_for)}`),
     ],
     actions: [readOnly ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
@@ -99,13 +112,14 @@ function pathRow(line) {
     symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, name),
-      note(`Deleted ${formatTime(line.updated)} · ${sizeText(line, true)} · from `, place),
+      note(`${departure(line, 'Deleted')} · ${sizeText(line, true)} · from `, place),
       note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Deleted with its version'),
       refusal && !readOnly ? note(`To recover it, download it. ${refusal}`) : null,
     ],
     actions: [
       downloadButton(line),
       refusal ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${name}` }),
+      eraseButton(`${folder.publisher}/${folder.name}/${line.path}`, name, searchAgain),
     ],
   });
 }
@@ -140,6 +154,11 @@ async function deletedIn(folder) {
   return lines.map((line) => ({ ...line, folder, refusal }));
 }
 
+function searchAgain() {
+  deletedPaths.clear();
+  return reloadTrash();
+}
+
 function searchMoreFolders() {
   folderLimit += FOLDER_STEP;
   return reloadTrash();
@@ -160,8 +179,10 @@ export const reloadTrash = reloader(remarks, async () => {
   const gaps = [];
   for (const folder of folders.slice(0, folderLimit)) {
     // The cache key counts dropped versions, because `forget` removes deleted paths without creating a new version.
+    // The latest change of any folder may be the other half of a recent move.
     const dropped = names.filter(({ name }) => name.startsWith(`${folder.name}@`));
-    const key = `${exactReference(folder)} ${dropped.length}`;
+    const isRecent = Date.parse(folders[0].updated) - Date.parse(folder.updated) <= MOVE_MS;
+    const key = `${exactReference(folder)} ${dropped.length} ${isRecent ? folders[0].cid : ''}`;
     try {
       deletedPaths.set(key, known.get(key) ?? await deletedIn(folder));
     } catch (error) {

@@ -1,5 +1,6 @@
 // Uploads the files that were chosen together, and commits them to their folder in few versions.
 import { get } from './node.js';
+import { followMove } from './references.js';
 import { FileUpload } from './upload-file.js';
 import { Retrier, pause } from './upload-request.js';
 
@@ -186,9 +187,18 @@ export class UploadBatch {
         await file.stage(this.#retrier);
       } catch (error) {
         if (!signal.aborted) file.fail(messageOf(error));
+        await this.#followFolder();
+        if (file.state === 'failed' && file.isOutdated) file.queue();
       }
       releaseSlot();
     }
+  }
+
+  /** Follows the folder if it has been renamed or moved. Its old path would be created again, or be refused. */
+  async #followFolder() {
+    const { destination } = this;
+    const into = destination.into && await followMove(destination.into).catch(() => null);
+    if (into) Object.assign(destination, { into, title: into.split('/').at(-1) });
   }
 
   async #commitStaged() {
@@ -206,6 +216,7 @@ export class UploadBatch {
     const ids = files.map(({ id }) => id);
     const folders = this.missingFolders.slice(0, MAX_COMMIT_FILES);
     if (!ids.length && !folders.length) return [];
+    await this.#followFolder();
     /** @type {CommitLine[]} */
     const lines = await this.#retrier.send('uploads', { into: this.destination.into, ids, folders, taken });
     this.missingFolders = this.missingFolders.slice(folders.length);

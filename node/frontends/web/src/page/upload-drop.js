@@ -36,6 +36,24 @@ async function collect(entry, path, chosen) {
   for (const child of children) await collect(child, `${path}/${child.name}`, chosen);
 }
 
+/**
+ * Adds a folder that was picked, and everything below it, to `chosen`.
+ * @param {FileSystemDirectoryHandle} folder
+ * @param {string} path
+ * @param {Chosen} chosen
+ */
+export async function collectPicked(folder, path, chosen) {
+  let isEmpty = true;
+  for await (const child of folder.values()) {
+    isEmpty = false;
+    const inside = `${path}/${child.name}`;
+    if (child instanceof FileSystemFileHandle) chosen.files.push({ path: inside, file: await child.getFile() });
+    else await collectPicked(/** @type {FileSystemDirectoryHandle} */ (child), inside, chosen);
+  }
+  if (isEmpty) chosen.emptyFolders.push(path);
+  return chosen;
+}
+
 /** @param {DataTransfer} transfer */
 async function readDropped(transfer) {
   /** @type {Chosen} */

@@ -64,6 +64,8 @@ export class FileUpload {
   /** @type {CommitLine | undefined} Set once the file is stored. */
   result;
   failure = '';
+  /** @type {string | null} The folder for which the upload began. The daemon would start over for any other. */
+  #into = null;
 
   /**
    * @param {File} file
@@ -81,7 +83,8 @@ export class FileUpload {
 
   /** Derives the upload id from the file, so that a reopened page can resume an earlier upload. */
   async #claimId() {
-    const description = JSON.stringify([this.destination.into, this.path, this.size, this.modified]);
+    this.#into = this.destination.into;
+    const description = JSON.stringify([this.#into, this.path, this.size, this.modified]);
     const stem = fingerprint(new TextEncoder().encode(description)) + fingerprint(await readSample(this.file));
     let number = 0;
     while (idsInUse.has(`${stem}-${number}`)) number += 1;
@@ -92,7 +95,7 @@ export class FileUpload {
   /** @param {number} offset */
   #route(offset) {
     const query = new URLSearchParams({ path: this.path, size: `${this.size}`, offset: `${offset}` });
-    if (this.destination.into) query.set('into', this.destination.into);
+    if (this.#into) query.set('into', this.#into);
     if (this.modified > 0) query.set('modified', `${this.modified}`);
     return `uploads/${this.id}?${query}`;
   }
@@ -140,6 +143,11 @@ export class FileUpload {
   queue() {
     this.state = 'waiting';
     this.sentBytes = 0;
+  }
+
+  /** Whether the folder has been renamed since this upload began. */
+  get isOutdated() {
+    return this.#into !== this.destination.into;
   }
 
   /** @param {'stored' | 'failed'} state */

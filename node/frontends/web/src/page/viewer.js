@@ -3,7 +3,7 @@
 import { discard } from './cells.js';
 import { glyphButton, menuButton } from './controls.js';
 import { notifyError } from './dialog.js';
-import { editActions, shareAction } from './file-actions.js';
+import { editActions, eraseAction, shareAction } from './file-actions.js';
 import { hideFolderAction } from './hide-photos.js';
 import { downloadBothAction, filesOf, motionUrl } from './live-photo.js';
 import { errorText, formatSize, formatTime, h } from './node.js';
@@ -245,13 +245,15 @@ class Viewer {
     if (!this.#item) return [];
     const successor = this.#successor;
     const { stored, page, folder } = await this.#view.locate(this.#item);
+    const moveOn = () => (successor ? this.#show(successor) : this.#dialog.close());
     return [
       downloadBothAction(stored),
       shareAction(stored),
       folder && h('button', { onclick: () => location.replace(folder) }, 'Open its folder'),
       folder && hideFolderAction(stored, () => this.#dialog.close()),
       h('button', { onclick: () => location.replace(page) }, 'Versions and details'),
-      ...editActions(filesOf(stored), () => (successor ? this.#show(successor) : this.#dialog.close())),
+      ...editActions(filesOf(stored), moveOn),
+      eraseAction(stored, moveOn),
     ];
   }
 

@@ -1,11 +1,15 @@
 // Keeps the views other than Files up to date. Only the visible view sends requests to the daemon.
 import { alertsSection, showAlerts } from './alerts.js';
+import { backupsSection, showBackups } from './backups.js';
 import { reloadConflicts } from './conflicts.js';
 import { drillSection, showDrill } from './drill.js';
+import { erasuresSection, reloadErasures } from './erase.js';
+import { friendsSection, reloadFriends } from './friends.js';
 import { reloadLinks } from './links.js';
 import { byId } from './node.js';
 import { phonesSection, reloadLogins } from './phone.js';
 import { reloadPhotos } from './photos-view.js';
+import { formSection } from './settings-form.js';
 import { settingsSection } from './settings.js';
 import { reloadSpace } from './space.js';
 import { ownFoldersSection, showSyncStates } from './sync-state.js';
@@ -18,13 +22,23 @@ const RELOADERS = {
   conflicts: reloadConflicts,
   space: reloadSpace,
   links: reloadLinks,
-  network: reloadLogins,
 };
 
-let visible = '';
+/** @type {Record<string, (() => Promise<void>)[] | undefined>} The lists that change without a new version. */
+const POLLED = { network: [reloadLogins, reloadFriends], trash: [reloadErasures] };
+const POLL_MS = 3000;
 
-byId('details')?.before(alertsSection, drillSection, phonesSection);
-byId('machine-title')?.after(ownFoldersSection, settingsSection);
+let visible = '';
+let polledAt = 0;
+
+function poll() {
+  polledAt = performance.now();
+  for (const reload of POLLED[visible] ?? []) reload();
+}
+
+byId('details')?.before(alertsSection, backupsSection, friendsSection, drillSection, phonesSection);
+byId('machine-title')?.after(ownFoldersSection, formSection, settingsSection);
+byId('trash-title')?.after(erasuresSection);
 
 export function reloadOtherViews() {
   RELOADERS[visible]?.();
@@ -34,11 +48,14 @@ export function reloadOtherViews() {
 export function showOtherView(view) {
   visible = view;
   reloadOtherViews();
+  poll();
 }
 
 /** @param {{ status: import('./reports.js').Status }} snapshot */
 export function updateOtherViews({ status }) {
   showSyncStates(status);
   showAlerts(status);
+  showBackups(status);
   showDrill(status);
+  if (performance.now() - polledAt > POLL_MS) poll();
 }

@@ -8,6 +8,7 @@ use p2p_node_api::{
         backup::{BackupPruneRequest, BackupRunRequest, BackupVerifyRequest},
         copies::CopiesRequest,
         drain::DrainRequest,
+        erase::EraseRequest,
         gc::GcRequest,
         logins::LoginEndRequest,
         network::{ForgetMachinesRequest, NewIdentityRequest, RotateRequest},
@@ -33,7 +34,7 @@ use crate::{
     rights::{Credential, OWNERS, credentials_for},
 };
 
-const LOCK_OUT_EFFECT: &str = "This cannot be undone. Each machine gets new passwords for the drive and restic, and \
+pub(super) const LOCK_OUT_EFFECT: &str = "This cannot be undone. Each machine gets new passwords for the drive and restic, and \
     all browsers are logged out, including this one. Open p2p-node again to log in.";
 
 /// A closure that runs a step's command, given the recovery code, and returns its results as JSON.
@@ -74,7 +75,11 @@ impl RemedyStep {
             }
             "network rotate --without {}" => {
                 let request = |recovery| RotateRequest { recovery, without: all };
-                Self { effect: Some(LOCK_OUT_EFFECT), ..Self::with_code(format!("Lock out {name}"), request) }
+                Self {
+                    effect: Some(LOCK_OUT_EFFECT),
+                    outcome: Some(format!("{name} is locked out")),
+                    ..Self::with_code(format!("Lock out {name}"), request)
+                }
             }
             "restore {}" => Self::new(format!("Restore {name}"), RestoreRequest { reference }),
             "unpin {}" => Self::new(format!("Unpin {name}"), UnpinRequest { reference }),
@@ -84,6 +89,7 @@ impl RemedyStep {
                 let request = ForgetRequest { reference, before: timestamp_now().as_millisecond() };
                 Self::new("Delete old versions", request)
             }
+            "erase --confirm {}" => Self::new("Erase", EraseRequest { reference, confirm: true, only: Vec::new() }),
             "copies {} {}" => {
                 let copies: u8 = all.get(1)?.parse().ok()?;
                 let request = CopiesRequest { reference: Some(reference), all: false, copies: Some(copies) };
@@ -154,14 +160,11 @@ impl RemedyStep {
         Self { credentials, ..self }
     }
 
-    /// Runs the step, and returns its warnings.
+    /// Runs the step, and returns its results.
     ///
     /// # Errors
     /// Fails if the step's command fails.
-    pub async fn run(self, api: ApiState<LocalNode>, recovery_code: String) -> Result<Vec<String>> {
-        let lines = (self.runner)(api, recovery_code).await?;
-        let texts =
-            lines.iter().flat_map(|line| line["warnings"].as_array().into_iter().flatten().chain([&line["short"]]));
-        Ok(texts.filter_map(Value::as_str).map(str::to_owned).collect())
+    pub async fn run(self, api: ApiState<LocalNode>, recovery_code: String) -> Result<Vec<Value>> {
+        (self.runner)(api, recovery_code).await
     }
 }

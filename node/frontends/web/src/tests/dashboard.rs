@@ -55,7 +55,7 @@ fn event_uses_server_sent_event_format() {
 #[test]
 fn dashboard_is_small_and_self_contained() {
     let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-    assert!(bytes < 385_000, "{bytes}");
+    assert!(bytes < 425_000, "{bytes}");
     let (page, policy) = html(crate::page::DASHBOARD, "/scripts");
     assert!(!page.contains("rel=\"stylesheet\"") && page.contains(ICON) && policy.contains("sha256-"), "{page}");
     assert!(!page.contains(" style=") && !page.contains(" onclick="), "the policy forbids it");

@@ -238,16 +238,19 @@ impl ResumableUploads {
         Ok((if fits { StatusCode::OK } else { StatusCode::CONFLICT }, lines([state.position()])).into_response())
     }
 
-    fn staged(&self, id: &str, into: &Option<String>) -> Option<StagedUpload> {
+    /// Returns a complete upload for the folder `into`. The folder may have been renamed since the upload began, but a
+    /// limited login must not take a file that was sent for a folder outside its scope.
+    fn staged(&self, id: &str, into: &Option<String>, scope: &LoginScope) -> Option<StagedUpload> {
         let known = lock(&self.known);
-        let state = known.get(id).filter(|upload| upload.file.into == *into)?.state.try_lock().ok()?;
+        let fits = |began: &Option<String>| began == into || scope.sees_all() && began.is_some() && into.is_some();
+        let state = known.get(id).filter(|upload| fits(&upload.file.into))?.state.try_lock().ok()?;
         if let UploadState::Staged(upload) = &*state { Some((**upload).clone()) } else { None }
     }
 
-    async fn commit(&self, batch: UploadBatch) -> Result<Vec<BatchLine>> {
+    async fn commit(&self, batch: UploadBatch, scope: &LoginScope) -> Result<Vec<BatchLine>> {
         let began = Instant::now();
         let fs = self.node.fs();
-        let found: Vec<_> = batch.ids.iter().map(|id| self.staged(id, &batch.into)).collect();
+        let found: Vec<_> = batch.ids.iter().map(|id| self.staged(id, &batch.into, scope)).collect();
         let uploads: Vec<_> = found.iter().flatten().cloned().collect();
         let folders: Vec<_> = batch.folders.iter().map(|path| split_path(path)).collect();
         let clash = batch.taken.unwrap_or(UploadClash::KeepBoth);
@@ -323,6 +326,6 @@ async fn commit(
         return Err(Error::usage("A batch with `folders` needs `into`").into());
     }
     // Commit in a separate task, because the page may be closed right after sending the request.
-    let committing = uploads.node.tasks().clone().task(async move { uploads.commit(batch).await });
+    let committing = uploads.node.tasks().clone().task(async move { uploads.commit(batch, &visitor.scope()).await });
     Ok(lines(committing.await.ok().flatten().ok_or_else(stopping)??))
 }

@@ -4,10 +4,18 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     io,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use axum::{Router, body::Body, extract::State, http::StatusCode, response::IntoResponse as _, routing::post};
+use axum::{
+    Router,
+    body::{Body, Bytes},
+    extract::State,
+    http::StatusCode,
+    response::IntoResponse as _,
+    routing::post,
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_daemon::{
@@ -37,6 +45,8 @@ const MAX_ASK_SECONDS: u64 = 120;
 /// and each top-level entry a few KB.
 const MAX_ENTRIES: usize = 2_000_000;
 const MAX_TOP_ENTRIES: usize = 100_000;
+/// Limit on the headers of one entry, which the tar reader keeps in memory. A path has at most 4,096 bytes.
+const MAX_HEADER_BYTES: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Deserialize)]
@@ -157,12 +167,22 @@ async fn stage_archive(
 ) -> Result<Vec<StagedUpload>> {
     // The reader stops at the archive's end marker, but would also accept a stream that ends between two entries.
     let cut_off = stream::iter([Err(io::Error::other("it ends before its end marker"))]);
-    let bytes = body.into_data_stream().map_err(io::Error::other).chain(cut_off);
-    let mut archive = Archive::new(StreamReader::new(bytes));
+    // The number of bytes that the reader may still take before it returns the next entry.
+    let allowance = AtomicU64::new(MAX_HEADER_BYTES);
+    let count_piece = |piece: Result<Bytes, axum::Error>| {
+        let piece = piece.map_err(io::Error::other)?;
+        match allowance.load(Relaxed) {
+            0 => return Err(io::Error::other("the name and the attributes of an entry are over 1 MiB long")),
+            left => allowance.store(left.saturating_sub(piece.len() as u64), Relaxed),
+        }
+        Ok(piece)
+    };
+    let mut archive = Archive::new(StreamReader::new(body.into_data_stream().map(count_piece).chain(cut_off)));
     let mut entries = archive.entries().map_err(invalid)?;
     let mut stages = BTreeMap::new();
     let mut count = 0;
     while let Some(mut entry) = entries.try_next().await.map_err(invalid)? {
+        allowance.store(entry.effective_size().saturating_add(MAX_HEADER_BYTES), Relaxed);
         let Some((path, is_directory)) = classify(&mut entry).await? else { continue };
         let (top, inside) = match path.split_at_checked(depth + 1) {
             Some(parts) => parts,

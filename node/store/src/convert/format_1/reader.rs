@@ -46,7 +46,8 @@ impl<'a> OldSegment<'a> {
     pub(super) fn open(file: &'a dyn DiskFile, number: u32) -> io::Result<Option<Self>> {
         let mut window = SegmentBuffer { file, end: file.length()?, start: 0, bytes: Vec::new() };
         let start = [&b"p2p-node"[..], &1_u32.to_be_bytes(), &number.to_be_bytes()].concat();
-        let salt = window.read(0, 2 * SEGMENT_HEADER_BYTES)?.chunks_exact(SEGMENT_HEADER_BYTES).find_map(|header| {
+        let (headers, _) = window.read(0, 2 * SEGMENT_HEADER_BYTES)?.as_chunks::<SEGMENT_HEADER_BYTES>();
+        let salt = headers.iter().find_map(|header| {
             let (fields, sum) = header.split_at(SEGMENT_HEADER_BYTES - 8);
             let valid = fields.starts_with(&start) && first_eight(blake3::Hasher::new().update(fields)) == sum;
             array(fields, 16).filter(|_| valid).map(SegmentSalt)

@@ -96,12 +96,12 @@ pub(super) fn merge(block: &[u8], changes: &[BlockEntry<'_, '_>]) -> Result<Vec<
     let mut entries = BlockEntries::of_block(block)?;
     while let Some((key, value)) = entries.next()? {
         while let Some((key, value)) = changes.next_if(|(changed, _)| *changed < key) {
-            merged.extend(value.map(|value| (MemtableKey::from_slice(key), value)));
+            merged.extend(value.map(|value| (MemtableKey::from(*key), value)));
         }
         let value = changes.next_if(|(changed, _)| *changed == key).map_or(value, |(_, value)| *value);
-        merged.extend(value.map(|value| (MemtableKey::from_slice(key), value)));
+        merged.extend(value.map(|value| (MemtableKey::from(key), value)));
     }
-    merged.extend(changes.filter_map(|(key, value)| Some((MemtableKey::from_slice(key), (*value)?))));
+    merged.extend(changes.filter_map(|(key, value)| Some((MemtableKey::from(*key), (*value)?))));
     let bytes = |(key, value): &(MemtableKey, &[u8])| HEADER_BYTES + key.len() + value.len();
     let total: usize = merged.iter().map(bytes).sum();
     let share = total.div_ceil(total.div_ceil(BLOCK_BYTES).max(1));

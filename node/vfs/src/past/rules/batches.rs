@@ -1,10 +1,13 @@
 //! Decides which batches of deleted files are added to and removed from a trash tree.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 
-use crate::tree::{TreeEdit, TreePath, WhenTaken};
+use crate::{
+    conflicted_copy::copy_name,
+    tree::{TreeEdit, TreePath, WhenTaken},
+};
 
 /// Why entries are in the trash.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
@@ -85,11 +88,23 @@ pub fn plan_edits(
     }
     // Skip batches that are already linked, because versions are examined again after a crash.
     let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..*batch }).collect();
+    let mut placed = HashMap::new();
     for entry in new {
         if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {
             continue;
         }
-        let path = entry.batch.locate(&entry.path);
+        let mut path = entry.batch.locate(&entry.path);
+        // Machines that were apart may have given one number to versions that differ at this path. The name of a
+        // conflicted copy tells the user, and `erase`, that both are the same file.
+        let mut seconds = entry.batch.removed_milliseconds / 1000;
+        let name = path[entry.path.len()].clone();
+        while placed.get(&path).is_some_and(|root| *root != entry.link.cid) {
+            path[entry.path.len()] = copy_name(&name, "another machine", seconds);
+            seconds += 1;
+        }
+        if placed.insert(path.clone(), entry.link.cid).is_some() {
+            continue;
+        }
         edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
         edits.push(TreeEdit::Put { path: path.clone(), link: entry.link, taken: WhenTaken::KeepBoth });
         if let Some(link) = entry.attributes {

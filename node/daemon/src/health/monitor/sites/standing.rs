@@ -231,8 +231,15 @@ impl SiteFacts<'_> {
         })
     }
 
+    /// Returns whether a friend's machine is on the writer's local network, and so is not believed to be elsewhere. A
+    /// laptop may just be visiting.
+    fn is_doubted(&self, backup: &BackupLine) -> bool {
+        backup.nearby
+            && self.find(&backup.peer_id).is_none_or(|writer| !writer.status.is_trusted && !writer.status.has_battery)
+    }
+
     fn backups_evidence(&self, site: &Site) -> impl Iterator<Item = SiteEvidence> {
-        self.backups_outside(site).filter_map(|backup| {
+        self.backups_outside(site).filter(|backup| !self.is_doubted(backup)).filter_map(|backup| {
             let is_whole = matches!(backup.state, BackupState::Ok | BackupState::Behind) && backup.left_out.is_empty();
             let as_of = backup.complete_as_of.clone().filter(|_| is_whole && !backup.shares_disk)?;
             Some(SiteEvidence { is_current: backup.state == BackupState::Ok, as_of: Some(as_of) })
@@ -254,6 +261,12 @@ impl SiteFacts<'_> {
         let with_space = outside.iter().any(|machine| !machine.is_full);
         let (certainty, reason) = if outside.is_empty() {
             match self.backups_outside(site).next() {
+                Some(backup @ BackupLine { name, label, .. }) if self.is_doubted(backup) => (
+                    "may",
+                    format!(
+                        "the backup {name} and {label} are on one local network. If they really are apart, use --trust-site"
+                    ),
+                ),
                 Some(backup) => ("would", format!("the backup {} does not have everything", backup.name)),
                 None => ("would", "nothing is stored anywhere else".to_owned()),
             }

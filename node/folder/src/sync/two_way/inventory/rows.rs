@@ -209,6 +209,12 @@ impl Inventory {
         Ok(())
     }
 
+    /// Copies the saved rows into a new file, which has no trace of the deleted ones.
+    pub(crate) fn rewrite(&mut self) -> io::Result<()> {
+        let file = self.storage.file()?;
+        file.create(&file.rows(&[])?.into_iter().map(|(key, value)| (key, Some(value))).collect())
+    }
+
     /// Returns whether the inventory has never been saved.
     pub(crate) fn is_new(&self) -> bool {
         self.storage.mark.is_none()

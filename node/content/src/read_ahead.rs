@@ -21,11 +21,11 @@ const FLOOR_BYTES: u64 = 256 * 1024;
 
 /// The total read-ahead bytes that all readers currently hold. Clones share the count.
 #[derive(Clone, Default, Debug)]
-pub(super) struct ReadBudget(Arc<AtomicU64>);
+pub(crate) struct ReadBudget(Arc<AtomicU64>);
 
 impl ReadBudget {
     /// Opens the window of a reader that prefetches up to `lone_bytes` when no other reader is active.
-    pub(super) fn window(&self, lone_bytes: u64) -> Arc<ReadAheadWindow> {
+    pub(crate) fn window(&self, lone_bytes: u64) -> Arc<ReadAheadWindow> {
         let (held, queue, released) = Default::default();
         Arc::new(ReadAheadWindow { budget: self.clone(), lone_bytes, held, queue, released })
     }
@@ -43,17 +43,29 @@ pub struct ReadAheadWindow {
 }
 
 impl ReadAheadWindow {
+    /// Returns the bytes that this reader may hold now.
+    pub(crate) fn limit(&self) -> u64 {
+        let of_others = self.budget.0.load(Relaxed).saturating_sub(self.held());
+        FLOOR_BYTES.max(self.lone_bytes * BUDGET_BYTES.saturating_sub(of_others) / BUDGET_BYTES)
+    }
+
+    pub(crate) fn held(&self) -> u64 {
+        self.held.load(Relaxed)
+    }
+
     /// Returns whether the reader may fetch another chunk. Always true while the reader holds no chunks.
-    pub(super) fn has_space(&self) -> bool {
-        let held = self.held.load(Relaxed);
-        let of_others = self.budget.0.load(Relaxed).saturating_sub(held);
-        held < FLOOR_BYTES.max(self.lone_bytes * BUDGET_BYTES.saturating_sub(of_others) / BUDGET_BYTES)
+    pub(crate) fn has_space(&self) -> bool {
+        self.held() < self.limit()
     }
 
     /// Charges a chunk of `bytes` to the window, even if it is full.
-    pub(super) fn lease(self: &Arc<Self>, bytes: u64) -> ReadLease {
+    pub(crate) fn lease(self: &Arc<Self>, bytes: u64) -> ReadLease {
         // The length comes from a parent node, which can claim any value, so it is capped.
-        let bytes = bytes.min(MAX_CHUNK_BYTES as u64);
+        self.charge(bytes.min(MAX_CHUNK_BYTES as u64))
+    }
+
+    /// Charges any number of bytes to the window, even if it is full.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: u64) -> ReadLease {
         self.held.fetch_add(bytes, Relaxed);
         self.budget.0.fetch_add(bytes, Relaxed);
         ReadLease { window: self.clone(), bytes }
@@ -69,11 +81,11 @@ impl ReadAheadWindow {
     }
 }
 
-/// Reserves a chunk's bytes in the read-ahead budget, and releases them on drop.
+/// Reserves bytes in the read-ahead budget, and releases them on drop.
 #[derive(Debug)]
 pub struct ReadLease {
     window: Arc<ReadAheadWindow>,
-    bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Drop for ReadLease {

@@ -1,0 +1,214 @@
+//! Follows a file or folder backwards through the versions, to find the paths that it had before it was moved.
+//!
+//! Where the evidence of a move is unclear, only that very content is erased from the other path.
+
+use std::{
+    collections::{HashMap, HashSet},
+    ops::Range,
+};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_protocol::{
+    Cid, Codec,
+    catalogue::{ContentKind, Publication, Timeline},
+    dag::{ChildLink, PathChange},
+};
+
+use super::{EntryMark, ErasedPaths};
+use crate::{
+    Past, Result, View,
+    past::moves::{CONCURRENT_READS, MoveKey, MoveKeys},
+    tree::{DraftNodes, TreePath},
+};
+
+/// A path at which the erased entry, or an entry inside it, has been.
+#[derive(Clone, Debug)]
+pub(super) struct TracedPath {
+    pub(super) path: TreePath,
+    pub(super) versions: Range<u64>,
+    pub(super) marks: Vec<EntryMark>,
+    /// Whether earlier contents of the path belong to the same file.
+    follows_edits: bool,
+    /// Whether the next older version may still have the entry there.
+    is_open: bool,
+}
+
+impl TracedPath {
+    fn always(path: TreePath) -> Self {
+        Self { path, versions: ErasedPaths::ALWAYS, marks: Vec::new(), follows_edits: true, is_open: true }
+    }
+
+    fn is_former(&self) -> bool {
+        self.versions != ErasedPaths::ALWAYS
+    }
+}
+
+/// Returns `start` and the entries below it, except those below an entry that is `enough`.
+pub(super) async fn entries_below(
+    nodes: &DraftNodes<FetchJob>,
+    start: (TreePath, ChildLink),
+    enough: impl Fn(&ChildLink) -> bool,
+) -> Result<Vec<(TreePath, ChildLink)>> {
+    let mut all = vec![start];
+    let mut next = 0;
+    while next < all.len() {
+        let mut level = all[next..].to_vec();
+        next = all.len();
+        level.retain(|(_, link)| link.cid.codec != Codec::Raw && !enough(link));
+        let list =
+            |(path, link): (TreePath, ChildLink)| async move { nodes.entries(link.cid).await.map(|of| (path, of)) };
+        let mut listings = stream::iter(level).map(list).buffered(CONCURRENT_READS);
+        while let Some((path, inside)) = listings.try_next().await? {
+            all.extend(inside.into_iter().flatten().map(|(name, link)| ([&path[..], &[name]].concat(), link)));
+        }
+    }
+    Ok(all)
+}
+
+impl Past<'_> {
+    /// Returns `path`, the logs that it has had if it is a database, and its former paths in `versions`, which are
+    /// ordered newest first.
+    pub(super) async fn trace(&self, versions: &[Publication], path: &[String]) -> Result<Vec<TracedPath>> {
+        let mut traced = vec![TracedPath::always(path.to_vec())];
+        let mut newer: Option<View> = None;
+        for version in versions {
+            let view = self.fs.view_of(version)?;
+            match self.trace_step(newer.as_ref(), &view, &mut traced).await {
+                Ok(true) => newer = Some(view),
+                Ok(false) => {}
+                Err(why) if self.fs.is_lost(&why) => {}
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(traced)
+    }
+
+    /// Extends `traced` from the version `newer` to `older`. Returns `false` if `older` is on another branch.
+    async fn trace_step(&self, newer: Option<&View>, older: &View, traced: &mut Vec<TracedPath>) -> Result<bool> {
+        let named = traced[0].path.clone();
+        for (log, _) in older.logs_of(&named).await?.beside(&named) {
+            if traced.iter().all(|known| known.path != log) {
+                traced.push(TracedPath::always(log));
+            }
+        }
+        let Some(newer) = newer else { return Ok(true) };
+        let [new, old] = [newer, older].map(|view| &view.tree().head);
+        let has_gap = [new, old].iter().any(|version| version.lineage.snapshot_of.is_some());
+        if !has_gap && !new.continues(old) {
+            return Ok(false);
+        }
+
+        let mut changed = Vec::new();
+        for known in traced.iter_mut().filter(|known| known.is_open) {
+            let now = newer.link(&known.path).await?;
+            let before = older.link(&known.path).await?;
+            let is_same = before.map(|link| link.cid) == now.map(|link| link.cid);
+            if !is_same {
+                changed.extend(now.map(|link| (known.clone(), link)));
+            }
+            if known.is_former() {
+                // In the versions that were pruned, another file may have taken the place of a deleted one.
+                let may_differ = known.follows_edits && (!has_gap || older.is_directory(&known.path).await?);
+                known.is_open = before.is_some() && (is_same || may_differ);
+                if known.is_open {
+                    known.versions.start = old.version;
+                }
+            }
+        }
+        if !changed.is_empty() {
+            traced.extend(self.moves_into(&changed, newer, older).await?);
+        }
+        Ok(true)
+    }
+
+    /// Returns the paths in `older` from which entries were moved to or into the `changed` paths of `newer`.
+    async fn moves_into(
+        &self,
+        changed: &[(TracedPath, ChildLink)],
+        newer: &View,
+        older: &View,
+    ) -> Result<Vec<TracedPath>> {
+        let changes = self.fs.topmost_changes(older.tree(), newer.tree()).await?;
+        let is_inside = |path: &[String]| changed.iter().any(|(known, _)| path.starts_with(&known.path));
+        let removals = changes.iter().filter(|change| change.new.is_none() && !is_inside(&change.path));
+        let removed = Vec::from_iter(removals.filter_map(|change| Some((change.path.clone(), change.old?))));
+        if removed.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut written = Vec::new();
+        for PathChange { path, new, .. } in &changes {
+            let below = changed.iter().filter(|(known, _)| known.path.starts_with(path));
+            written.extend(below.map(|(known, link)| (known.path.clone(), *link)));
+            if is_inside(path) {
+                written.extend(new.map(|link| (path.clone(), link)));
+            }
+        }
+        let whole = HashSet::<_>::from_iter(removed.iter().map(|(_, link)| link.cid));
+        let nodes = self.fs.nodes(newer.tree());
+        let mut links = Vec::from_iter(changed.iter().map(|(_, link)| *link));
+        for start in written {
+            let below = entries_below(&nodes, start, |link| whole.contains(&link.cid)).await?;
+            links.extend(below.into_iter().map(|(_, link)| link));
+        }
+        let mut keys = MoveKeys::default();
+        keys.read(&nodes, links.clone()).await?;
+        // Each entry that has arrived, with whether it is a whole traced entry whose edits are followed.
+        let mut arrived: HashMap<_, _> = links.iter().map(|link| (keys.of(link.cid), false)).collect();
+        arrived.extend(changed.iter().map(|(known, link)| (keys.of(link.cid), known.follows_edits)));
+
+        let nodes = self.fs.nodes(older.tree());
+        let mut departed = Vec::new();
+        for start in removed {
+            departed.extend(entries_below(&nodes, start, |link| arrived.contains_key(&MoveKey::Root(link.cid))).await?);
+        }
+        keys.read(&nodes, departed.iter().map(|(_, link)| *link).collect()).await?;
+        let mut sources: HashMap<MoveKey, Vec<(TreePath, Cid)>> = HashMap::new();
+        for (path, link) in departed {
+            let key = keys.of(link.cid);
+            if arrived.contains_key(&key) && older.has_content(&path).await? {
+                sources.entry(key).or_default().push((path, link.cid));
+            }
+        }
+        let [first, moved] = [older, newer].map(|view| view.tree().head.version);
+        let mut former = Vec::new();
+        for (key, paths) in sources {
+            let follows_edits = arrived[&key] && paths.len() == 1;
+            for (path, root) in paths {
+                let file = older.lookup(&path).await?.filter(|entry| entry.kind != ContentKind::Directory);
+                let mut marks = vec![EntryMark::Root(root)];
+                if let Some(size) = file.as_ref().map(|file| file.content.size) {
+                    match nodes.start_of(root, EntryMark::START_BYTES).await {
+                        Ok(start) => marks.extend([EntryMark::Size(size), EntryMark::of_start(size, &start)]),
+                        Err(why) if self.fs.is_lost(&why) => {}
+                        Err(why) => return Err(why),
+                    }
+                }
+                // A backup may have versions that were pruned here. Its files are recognised by their start, and its
+                // directories by their path alone.
+                let end = if file.is_some() { first + 1 } else { moved.max(first + 1) };
+                former.push(TracedPath { path, versions: first..end, marks, follows_edits, is_open: true });
+            }
+        }
+        Ok(former)
+    }
+}
+
+impl Past<'_> {
+    /// Returns the roots that the version `new` has at other paths than its predecessor.
+    pub(super) async fn arrivals_in(&self, line: &Timeline, new: &Publication) -> Result<Vec<Cid>> {
+        let Some(old) = line.versions().iter().find(|old| old.is_content() && new.continues(old)) else {
+            return Ok(Vec::new());
+        };
+        let tree = self.fs.open_version(new.clone())?;
+        let mut roots = Vec::new();
+        for PathChange { path, new, .. } in self.fs.topmost_changes(&self.fs.open_version(old.clone())?, &tree).await? {
+            if let Some(link) = new {
+                let below = entries_below(&self.fs.nodes(&tree), (path, link), |_| false).await?;
+                roots.extend(below.into_iter().map(|(_, link)| link.cid));
+            }
+        }
+        Ok(roots)
+    }
+}

@@ -1,0 +1,45 @@
+//! Benchmarks `erase` of one file in a large two-way folder with many versions, beside `history` of that file.
+
+use std::{fs, time::Duration};
+
+use p2p_tests::process::{ScratchDir, utf8};
+
+use crate::{
+    Setup,
+    commands::{output, timed},
+    figures::{MIB, row, row_with_goal},
+    input::{make_file, make_notes},
+    network::Network,
+};
+
+const FILES: u64 = 50_000;
+const VERSIONS: usize = 100;
+
+/// The files that are erased, each with the number of versions that have it.
+const ERASED: [(&str, usize); 3] = [("late", 1), ("recent", 10), ("early", VERSIONS)];
+
+pub fn run(setup: Setup) {
+    let work = ScratchDir::new("erase");
+    let folder = work.join("docs");
+    let notes = make_notes(&folder, FILES);
+    let network = Network::found(setup.program, 3);
+    for version in 0..VERSIONS {
+        fs::write(&notes[version * notes.len() / VERSIONS], version.to_string()).expect("a writable file");
+        for (name, _) in ERASED.iter().filter(|(_, versions)| version + versions == VERSIONS) {
+            make_file(&folder.join(name), MIB);
+        }
+        output(network[0].command(["sync", "--two-way", utf8(&folder)]));
+    }
+    for (name, versions) in ERASED {
+        network.settle(Duration::from_secs(3));
+        let path = format!("docs/{name}");
+        let history = timed(network[0].command(["history", &path]));
+        let sent_before = network.sent_kilobytes();
+        let erase = timed(network[0].command(["erase", "--yes", &path]));
+        network.settle(Duration::from_secs(3));
+        let allowed = 5.0 * history + versions as f64 / 10.0;
+        row(&format!("`history` of a file in {versions} versions, s"), format!("{history:.2}"));
+        row_with_goal("`erase` of that file, s", format!("{erase:.2}"), &format!("{allowed:.2}"));
+        row("traffic of all machines, KB", format!("{:.0}", network.sent_kilobytes() - sent_before));
+    }
+}

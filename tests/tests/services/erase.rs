@@ -1,0 +1,438 @@
+//! Tests `erase` on a paused clock: what it removes, what it keeps, and what it waits for.
+
+use std::time::Duration;
+
+use p2p_node::api::commands::erase::{ErasePreviewRequest, EraseRequest};
+use p2p_node::report::ErasureWait::{self, Confirmation, Pin, Revived};
+use p2p_tests::nodes::erasure::{History, without};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    advice::{run, try_run},
+    household::{DESK, GRACE, Household, NAS, PI, until},
+    machines::{LAPTOP, Machine, label},
+};
+
+const SECRET: &str = "passport number 7731";
+
+/// A trash period that no test waits for unless it means to.
+const LONG: Duration = Duration::from_secs(30 * 86_400);
+
+/// Time for connected machines to exchange notes and to act on them.
+const MOMENT: Duration = Duration::from_secs(10);
+
+async fn household(count: usize) -> Household {
+    Household::found_with(count, |settings| settings.trash_period = LONG).await
+}
+
+/// Stores a folder `docs` that has the secret in its versions 2 and 3, from two machines.
+async fn save_secret(home: &Household) {
+    home.save(NAS, "docs", "first").await;
+    home.put(NAS, "docs/passport", SECRET).await;
+    home.put(DESK, "docs/text", "second").await;
+    home.wait_for_file("docs/text", "second").await;
+}
+
+async fn with_secret(count: usize) -> Household {
+    let home = household(count).await;
+    save_secret(&home).await;
+    home
+}
+
+impl Household {
+    async fn versions(&self, machine: Machine, name: &str) -> History {
+        self.on(machine).all_versions(name).await.expect("every version is readable")
+    }
+
+    async fn confirm_on(&self, machines: &[Machine], name: &str) {
+        sleep(MOMENT).await;
+        for machine in machines {
+            self.on(*machine).confirm_erasure(name).await.expect("it is confirmed");
+        }
+    }
+
+    async fn wait_for_wait(&self, machine: Machine, reason: ErasureWait) {
+        let expected = (label(machine), reason);
+        until(&format!("{expected:?}"), async || self.on(NAS).erasure_waits().await.contains(&expected)).await;
+    }
+
+    /// Waits until all erasures are finished, and checks that no running machine then stores one of the `texts`.
+    async fn wait_until_erased(&self, texts: &[&str]) {
+        let running = Vec::from_iter(self.machines.all().filter(|machine| self.machines.is_running(*machine)));
+        until("it is finished", async || self.on(running[0]).erasure_waits().await.is_empty()).await;
+        for machine in running {
+            for text in texts {
+                assert!(!self.on(machine).stores_text(text).await, "{} stores {text:?}", label(machine));
+            }
+        }
+    }
+
+    /// Checks that `name` has the versions `expected` on `machine`, apart from later ones.
+    async fn assert_kept(&self, machine: Machine, name: &str, expected: &History) {
+        let mut found = self.versions(machine, name).await;
+        found.retain(|version, _| expected.keys().last() >= Some(version));
+        assert_eq!(found, *expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_file_is_erased_from_a_renamed_folder_once_the_laptop_and_the_pin_allow() {
+    let mut home = household(4).await;
+    home.restart_with(PI, |settings| settings.archive = Some(true)).await;
+    home.write(NAS, "papers/text", "first");
+    home.write(NAS, "papers/inbox/scan", SECRET);
+    run(&mut home, NAS, "add ~/papers --name papers --encrypt").await;
+    let (chunks, _) = home.stat(NAS, "papers/inbox/scan").await;
+    run(&mut home, DESK, "mv papers/inbox/scan papers/passport").await;
+    home.put(DESK, "papers/inbox/scan", "another scan").await;
+    run(&mut home, NAS, "mv papers docs").await;
+    home.put(DESK, "docs/text", "second").await;
+    home.wait_for_file("docs/text", "second").await;
+    run(&mut home, DESK, "pin docs@2").await;
+    run(&mut home, LAPTOP, "pin docs").await;
+    home.machines.move_to(LAPTOP, 1);
+    sleep(MOMENT).await;
+    home.write(LAPTOP, "diary", "on the train");
+    try_run(&mut home, LAPTOP, "add ~/diary --into docs").await.expect_err("no other machine has it");
+    let before = home.versions(NAS, "docs").await;
+
+    let report = home.on(NAS).erase("docs/passport").await.expect("it begins");
+    assert_eq!(report.paths, ["docs/passport", "papers/passport", "docs/inbox/scan", "papers/inbox/scan"]);
+    assert_eq!((report.versions, report.current), (4, true));
+    home.confirm_on(&[DESK, PI], "docs").await;
+    home.wait_for_wait(DESK, Pin).await;
+    sleep(10 * GRACE).await;
+    let mut waits = home.on(NAS).erasure_waits().await;
+    // The others free nothing until they have synced their catalogue with the laptop.
+    waits.retain(|wait| wait.1 != ErasureWait::Freeing);
+    assert_eq!(waits.len(), 2, "{waits:?}");
+    home.wait_for_wait(LAPTOP, Confirmation).await;
+
+    home.machines.move_to(LAPTOP, 0);
+    home.wait_for_file("docs/diary", "on the train").await;
+    home.confirm_on(&[LAPTOP], "docs").await;
+    let pins = home.on(DESK).confirm_erasure("docs").await.expect("it is repeated").pins;
+    assert_eq!(home.on(NAS).erasure_waits().await.iter().filter(|wait| wait.1 == Pin).count(), 1);
+    run(&mut home, DESK, &format!("unpin {}", pins[0])).await;
+    home.wait_until_erased(&[]).await;
+    for machine in home.machines.all() {
+        assert!(!home.stored(machine).await.contains(&chunks[0]), "{}", label(machine));
+    }
+    let expected = without(before, |number, path| path == "passport" || number == 1 && path == "inbox/scan");
+    home.assert_kept(PI, "docs", &expected).await;
+    assert_eq!(home.on(PI).cat("docs/inbox/scan").await.unwrap(), "another scan");
+    run(&mut home, PI, "verify").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_two_way_file_is_erased_with_its_conflict_copy_and_a_later_file_stays() {
+    let mut home = household(3).await;
+    home.sh(DESK, &format!("put ids/passport '{SECRET}'; put text 1"));
+    for machine in [DESK, PI] {
+        run(&mut home, machine, "sync ~/docs --two-way").await;
+    }
+    home.machines.move_to(PI, 1);
+    sleep(MOMENT).await;
+    for machine in [DESK, PI] {
+        home.sh(machine, &format!("put ids/passport '{SECRET} {machine}'; put text-{machine} 2"));
+        let _may_be_alone = try_run(&mut home, machine, "sync ~/docs").await;
+    }
+    home.machines.move_to(PI, 0);
+    until("there is a conflict copy", async || home.sh(PI, "ls ids").contains("conflict")).await;
+    sleep(10 * MOMENT).await;
+    let before = home.versions(NAS, "docs").await;
+
+    assert_eq!(home.on(DESK).erase("docs/ids/passport").await.expect("it begins").paths.len(), 2);
+    until("the deletion arrives", async || home.sh(PI, "ls ids").is_empty()).await;
+    home.sh(PI, "put ids/passport renewed");
+    run(&mut home, PI, "sync ~/docs").await;
+    for machine in [PI, NAS] {
+        let report = home.on(machine).erase("docs/ids/passport").await.expect("it is confirmed");
+        assert!(report.begun_by.is_some() && !report.current, "{report:?}");
+    }
+    home.wait_until_erased(&[SECRET, "conflict, "]).await;
+    home.assert_kept(NAS, "docs", &without(before, |_, path| path.starts_with("ids/passport"))).await;
+    assert_eq!(home.sh(DESK, "cat ids/* text*"), "renewed\n1\n2\n2");
+    home.sh(DESK, "put text 3");
+    until("it still syncs", async || home.sh(PI, "cat text") == "3").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_concurrent_change_that_revives_the_file_keeps_the_erasure_open() {
+    for (change, revived) in [("echo more >>passport", "docs/passport"), ("mv passport id", "docs/id")] {
+        let mut home = household(3).await;
+        home.sh(DESK, &format!("put passport '{SECRET}'; put text 1"));
+        for machine in [DESK, PI] {
+            run(&mut home, machine, "sync ~/docs --two-way").await;
+        }
+        home.machines.move_to(PI, 1);
+        sleep(MOMENT).await;
+        home.sh(PI, change);
+        let _alone = try_run(&mut home, PI, "sync ~/docs").await;
+        home.on(DESK).erase("docs/passport").await.expect("it begins");
+        home.machines.move_to(PI, 0);
+        until("it is revived", async || home.on(NAS).cat(revived).await.is_ok()).await;
+        home.confirm_on(&[NAS, PI], "docs").await;
+        sleep(20 * GRACE).await;
+        home.wait_for_wait(PI, Revived).await;
+
+        home.on(PI).erase(revived).await.expect("it begins again");
+        home.confirm_on(&[NAS, DESK], "docs").await;
+        home.wait_until_erased(&[SECRET]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_with_the_same_content_are_named_and_stay() {
+    let mut home = with_secret(2).await;
+    home.save(DESK, "travel", SECRET).await;
+    home.put(NAS, "docs/copy", SECRET).await;
+    home.on(NAS).share("travel").await.expect("a link");
+    let erased_link = home.on(NAS).share("docs/passport").await.expect("a link");
+    let old_link = home.on(NAS).share("docs@2/text").await.expect("a link");
+    let before = home.versions(NAS, "docs").await;
+    run(&mut home, NAS, "erase docs/passport --dry-run").await;
+    assert_eq!(home.versions(NAS, "docs").await, before);
+
+    let report = home.on(NAS).erase("docs/passport").await.expect("it begins");
+    assert_eq!(report.same_content, ["docs/copy", "travel/text"]);
+    assert_eq!((report.bytes, report.other_links.len(), report.revoked_links.len()), (0, 1, 1));
+    home.confirm_on(&[DESK], "docs").await;
+    home.wait_until_erased(&[]).await;
+    home.wait_for_gc_cycle().await;
+    home.wait_for_file("travel/text", SECRET).await;
+    home.assert_kept(DESK, "docs", &without(before, |_, path| path == "passport")).await;
+    assert!(home.on(NAS).download(&erased_link).await.is_err());
+    assert_eq!(home.on(NAS).download(&old_link).await.unwrap(), "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_file_is_erased_from_the_trash_and_the_archive() {
+    let removals = ["rm docs/passport", "rm docs", "add ~/docs --name docs --replace --keep 1"];
+    // The chunks of a small folder are listed inline, and those of a larger one in a manifest.
+    for (removal, other_files) in removals.into_iter().flat_map(|removal| [(removal, 0), (removal, 20)]) {
+        let mut home = household(3).await;
+        (0..other_files).for_each(|file| drop(home.write(NAS, &format!("docs/{file}"), &format!("file {file}"))));
+        save_secret(&home).await;
+        home.restart_with(PI, |settings| settings.archive = Some(true)).await;
+        home.put(NAS, "docs/draft", "a draft").await;
+        run(&mut home, NAS, "rm docs/draft").await;
+        sleep(2 * GRACE).await;
+        run(&mut home, NAS, removal).await;
+        sleep(4 * GRACE).await;
+
+        assert!(!home.on(DESK).erase("docs/passport").await.expect(removal).current);
+        home.confirm_on(&[NAS, PI], "docs").await;
+        home.wait_until_erased(&[SECRET, "passport"]).await;
+        if removal == "rm docs" {
+            run(&mut home, PI, "restore docs").await;
+        }
+        run(&mut home, PI, "restore docs@4/draft").await;
+        home.wait_for_file("docs/draft", "a draft").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_other_machines_can_restore_what_an_intruder_erases_for_their_trash_period() {
+    let period = 30 * GRACE;
+    let mut home = Household::found_with(3, |settings| settings.trash_period = period).await;
+    home.write(DESK, "docs/taxes/2025", "tax return");
+    home.write(DESK, "docs/letters/1", "a letter");
+    home.save(DESK, "docs", "first").await;
+    home.wait_for_file("docs/text", "first").await;
+    home.machines.kill(PI).await;
+    for path in ["docs/taxes", "docs/letters"] {
+        home.on(DESK).erase(path).await.expect("it begins");
+    }
+    sleep(10 * GRACE).await;
+    home.machines.start(PI).await;
+    home.machines.kill(NAS).await;
+    sleep(10 * GRACE).await;
+
+    let notices = home.on(PI).status().await.notices;
+    assert_eq!(Vec::from_iter(notices.iter().map(|notice| &*notice.kind)), ["erasing", "erasing"]);
+    let _lacks_the_copy_of_the_nas = try_run(&mut home, PI, "restore docs/taxes").await;
+    home.machines.start(NAS).await;
+    home.wait_until_erased(&["a letter"]).await;
+    home.wait_for_file("docs/taxes/2025", "tax return").await;
+    until("the notices are gone", async || home.on(PI).status().await.notices.is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn locking_out_the_machine_that_asked_cancels_an_erasure() {
+    let mut home = with_secret(3).await;
+    home.on(DESK).erase("docs/passport").await.expect("it begins");
+    sleep(MOMENT).await;
+    home.machines.kill(DESK).await;
+    let recovery = home.machines.recovery_file();
+    run(&mut home, NAS, &format!("network rotate --without desk --recovery-file {}", recovery.display())).await;
+    assert_eq!(home.on(NAS).erasure_waits().await, []);
+    assert!(home.on(NAS).status().await.notices.iter().all(|notice| notice.kind != "erasing"));
+    run(&mut home, NAS, "restore docs/passport").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_versions_of_a_departed_machine_are_copied_without_the_file() {
+    for departure in ["forget desk", "rotate --without desk"] {
+        let mut home = with_secret(3).await;
+        home.put(DESK, "docs/draft", "a draft").await;
+        home.rm(DESK, "docs/draft").await;
+        sleep(MOMENT).await;
+        home.machines.kill(DESK).await;
+        let recovery = home.machines.recovery_file();
+        sleep(MOMENT).await;
+        run(&mut home, NAS, &format!("network {departure} --recovery-file {}", recovery.display())).await;
+        let before = home.versions(NAS, "docs").await;
+
+        assert_eq!(home.on(PI).erase("docs/passport").await.expect("it begins").departed.len(), 1, "{departure}");
+        home.confirm_on(&[NAS], "docs").await;
+        home.wait_until_erased(&[SECRET, "passport"]).await;
+        home.assert_kept(NAS, "docs", &without(before, |_, path| path == "passport")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_is_restored_from_an_image_does_not_bring_the_file_back() {
+    let mut home = with_secret(3).await;
+    let image = home.machines.image(DESK);
+    home.on(NAS).erase("docs/passport").await.expect("it begins");
+    home.confirm_on(&[DESK, PI], "docs").await;
+    home.wait_until_erased(&[SECRET]).await;
+    let erased = home.versions(NAS, "docs").await;
+    home.machines.replace_disk(DESK, image).await;
+    home.machines.start(DESK).await;
+    sleep(10 * GRACE).await;
+    assert_eq!(home.versions(DESK, "docs").await, erased);
+    assert!(!home.on(DESK).stores_text(SECRET).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kill_at_any_moment_loses_no_version_and_the_job_resumes() {
+    let mut home = household(2).await;
+    for milliseconds in (0..).step_by(2) {
+        let name = format!("docs-{milliseconds}");
+        let secret = format!("{SECRET} in {name}.");
+        home.write(NAS, &format!("{name}/passport"), &secret);
+        for text in ["first", "second", "third"] {
+            home.save(NAS, &name, text).await;
+        }
+        let expected = without(home.versions(NAS, &name).await, |_, path| path == "passport");
+        let path = format!("{name}/passport");
+        let has_ended = timeout(Duration::from_millis(milliseconds), home.on(NAS).erase(&path)).await.is_ok();
+        home.machines.kill(NAS).await;
+        home.machines.start(NAS).await;
+        home.settled().await;
+        if home.on(NAS).erasure_waits().await.is_empty() {
+            home.on(NAS).erase(&path).await.expect("it begins");
+        }
+        home.confirm_on(&[DESK], &name).await;
+        home.wait_until_erased(&[&secret]).await;
+        home.assert_kept(DESK, &name, &expected).await;
+        if has_ended {
+            assert!(milliseconds > 4, "the command took only {milliseconds} ms");
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_cannot_be_erased_is_refused_and_changes_nothing() {
+    let mut home = with_secret(2).await;
+    home.write(DESK, "outbox/passport", SECRET);
+    run(&mut home, DESK, "sync ~/outbox").await;
+    sleep(MOMENT).await;
+    for (machine, line, words) in [
+        (NAS, "erase docs", "rm --now docs"),
+        (NAS, "erase docs/pasport", "pasport"),
+        (NAS, "erase --confirm docs", "machine has asked"),
+        (NAS, "erase outbox/passport", "desk"),
+        (DESK, "erase outbox/passport", "outbox"),
+    ] {
+        let failure = try_run(&mut home, machine, line).await.expect_err(line);
+        assert!(failure.message.contains(words), "{failure:?}");
+        assert_eq!(home.on(NAS).erasure_waits().await, []);
+    }
+
+    std::fs::remove_file(home.machines.home(DESK, "outbox/passport")).unwrap();
+    home.write(DESK, "outbox/letter", "a letter");
+    run(&mut home, DESK, "sync ~/outbox --confirm").await;
+    home.on(NAS).erase("outbox/passport").await.expect("the folder no longer supplies it");
+    home.on(NAS).erase("docs/passport").await.expect("it begins");
+    assert!(try_run(&mut home, NAS, "mv docs papers").await.expect_err("it would copy").message.contains("erased"));
+    home.confirm_on(&[DESK], "outbox").await;
+    home.confirm_on(&[DESK], "docs").await;
+    home.wait_until_erased(&[SECRET]).await;
+    run(&mut home, NAS, "mv docs papers").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_current_file_at_a_former_path_is_named_and_stays() {
+    let mut home = with_secret(2).await;
+    run(&mut home, NAS, "mv docs/passport docs/id").await;
+    home.put(NAS, "docs/passport", SECRET).await;
+    assert_eq!(home.on(NAS).erase("docs/id").await.expect("it begins").same_content, ["docs/passport"]);
+    home.wait_for_file("docs/passport", SECRET).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_an_offline_machine_has_renamed_is_covered() {
+    let mut home = with_secret(3).await;
+    home.machines.move_to(PI, 1);
+    sleep(MOMENT).await;
+    home.on(NAS).erase("docs/passport").await.expect("it begins");
+    sleep(MOMENT).await;
+    let _alone = try_run(&mut home, PI, "mv docs papers").await;
+    assert_eq!(home.on(PI).cat("papers/passport").await.unwrap(), SECRET);
+    home.machines.move_to(PI, 0);
+    home.confirm_on(&[DESK, PI], "docs").await;
+    home.wait_until_erased(&[SECRET]).await;
+    home.wait_for_file("papers/text", "second").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pin_of_a_pruned_version_is_awaited() {
+    let mut home = with_secret(2).await;
+    run(&mut home, DESK, "pin docs@2").await;
+    home.write(NAS, "docs/passport", "a newer scan");
+    run(&mut home, NAS, "add ~/docs --name docs --replace").await;
+    for machine in [NAS, DESK] {
+        run(&mut home, machine, "forget docs --before now --yes").await;
+    }
+    sleep(4 * GRACE).await;
+    home.on(NAS).erase("docs/passport").await.expect("it begins");
+    home.confirm_on(&[DESK], "docs").await;
+    home.wait_for_wait(DESK, Pin).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_out_ends_an_erasure_that_only_some_have_agreed_to() {
+    let mut home = with_secret(3).await;
+    home.on(DESK).erase("docs/passport").await.expect("it begins");
+    home.confirm_on(&[PI], "docs").await;
+    home.machines.kill(DESK).await;
+    let recovery = home.machines.recovery_file();
+    run(&mut home, NAS, &format!("network rotate --without desk --recovery-file {}", recovery.display())).await;
+    let is_told = async || home.on(PI).status().await.notices.iter().any(|notice| notice.kind == "not_erased");
+    until("the exception is named", is_told).await;
+    assert_eq!(home.on(PI).erasure_waits().await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_requests_that_were_shown_are_confirmed_and_nothing_is_revised_alone() {
+    let mut home = with_secret(3).await;
+    home.machines.move_to(NAS, 1);
+    sleep(MOMENT).await;
+    home.on(NAS).erase("docs/passport").await.expect("it begins");
+    assert_eq!(home.on(NAS).cat("docs@2/passport").await.unwrap(), SECRET, "no other machine has a revision");
+    home.machines.move_to(NAS, 0);
+    sleep(10 * MOMENT).await;
+    home.on(DESK).erase("docs/text").await.expect("it begins");
+    sleep(MOMENT).await;
+    let request = serde_json::json!({ "reference": "docs", "confirm": true });
+    let requests = home.on(PI).command::<ErasePreviewRequest>(request).await.unwrap().remove(0).requests;
+    assert_eq!(requests[0].paths, ["docs/passport"]);
+    let request = serde_json::json!({ "reference": "docs", "confirm": true, "only": [requests[0].id] });
+    home.on(PI).command::<EraseRequest>(request).await.expect("it is confirmed");
+    let notices = home.on(PI).status().await.notices;
+    assert_eq!(notices.iter().filter(|notice| notice.kind == "erasing").count(), 1);
+}
