@@ -15,8 +15,10 @@ use crate::{
 const FILES: u64 = 50_000;
 const VERSIONS: usize = 100;
 
-/// The files that are erased, each with the number of versions that have it.
-const ERASED: [(&str, usize); 3] = [("late", 1), ("recent", 10), ("early", VERSIONS)];
+/// The files that are erased, each with the number of versions that have it, and its size. The search for copies of a
+/// file must consider every larger one, so the key is the worst case.
+const ERASED: [(&str, usize, u64); 4] =
+    [("late", 1, MIB), ("recent", 10, MIB), ("key", 20, 400), ("early", VERSIONS, MIB)];
 
 pub fn run(setup: Setup) {
     let work = ScratchDir::new("erase");
@@ -25,12 +27,12 @@ pub fn run(setup: Setup) {
     let network = Network::found(setup.program, 3);
     for version in 0..VERSIONS {
         fs::write(&notes[version * notes.len() / VERSIONS], version.to_string()).expect("a writable file");
-        for (name, _) in ERASED.iter().filter(|(_, versions)| version + versions == VERSIONS) {
-            make_file(&folder.join(name), MIB);
+        for (name, _, bytes) in ERASED.iter().filter(|(_, versions, _)| version + versions == VERSIONS) {
+            make_file(&folder.join(name), *bytes);
         }
         output(network[0].command(["sync", "--two-way", utf8(&folder)]));
     }
-    for (name, versions) in ERASED {
+    for (name, versions, bytes) in ERASED {
         network.settle(Duration::from_secs(3));
         let path = format!("docs/{name}");
         let history = timed(network[0].command(["history", &path]));
@@ -38,7 +40,7 @@ pub fn run(setup: Setup) {
         let erase = timed(network[0].command(["erase", "--yes", &path]));
         network.settle(Duration::from_secs(3));
         let allowed = 5.0 * history + versions as f64 / 10.0;
-        row(&format!("`history` of a file in {versions} versions, s"), format!("{history:.2}"));
+        row(&format!("`history` of {bytes} bytes in {versions} versions, s"), format!("{history:.2}"));
         row_with_goal("`erase` of that file, s", format!("{erase:.2}"), &format!("{allowed:.2}"));
         row("traffic of all machines, KB", format!("{:.0}", network.sent_kilobytes() - sent_before));
     }

@@ -158,7 +158,7 @@ impl Fs {
         {
             return Ok(uses);
         }
-        if let Some(saved) = self.load_uses(&nodes.name).await
+        if let Some(saved) = self.load_uses(&nodes.name, roots).await
             && let Ok(uses) = self.recount(nodes, saved, roots).await
             && !uses.has_gaps
         {
@@ -188,11 +188,14 @@ impl Fs {
         self.uses_directory().join(&blake3::hash(name.as_bytes()).to_hex()[..32])
     }
 
-    async fn load_uses(&self, name: &str) -> Option<TreeUses> {
+    /// Loads the saved counts of `name`, if those of `wanted` can be derived from them.
+    async fn load_uses(&self, name: &str, wanted: TreeRoots) -> Option<TreeUses> {
         let path = self.uses_path(name);
         let fs = self.clone();
         let load = move || {
-            if !fs.is_of_retained_version(&path) {
+            // The wanted tree may be unpublished, like the revisions that an erasure derives from each other.
+            let is_wanted = SavedChunks::peek_label(&path).is_ok_and(|label| label == label_of(wanted));
+            if !is_wanted && !fs.is_of_retained_version(&path) {
                 return None;
             }
             let (saved, chunks) = or_log(SavedChunks::load(&path, DistinctChunks::new(&fs.deps.scratch)))?;
