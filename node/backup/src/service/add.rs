@@ -133,6 +133,8 @@ impl BackupService {
         let was_limited = continued.as_ref().is_some_and(|earlier| !earlier.settings.only.is_empty());
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
         let mut ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
+        // A friend's rewind may have brought back the snapshots that an erasure had replaced.
+        ledger.erasures.clear();
         if chooses_anew {
             if was_limited && !settings.only.iter().all(|name| ledger.chosen_names.contains(name)) {
                 ledger.complete_at = None;

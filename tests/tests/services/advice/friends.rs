@@ -372,29 +372,53 @@ fn an_erasure_waits_until_the_friend_has_deleted_the_file() {
     super::with_date(erase_at_a_friend);
 }
 
+#[test]
+fn an_erasure_is_repeated_after_the_friend_has_rewound_it() {
+    with_date(async |date| {
+        let mut owner = with_docs(1).await;
+        let mut keeper = Household::found_next_door(2).await;
+        add_random(&owner, "film", 1, MIB).await;
+        back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "").await;
+        let before = rfc3339_in(Duration::ZERO);
+        pass_days(date, 1).await;
+        erase_film(&owner).await;
+        run(&mut keeper, NAS, &format!("friend rewind neighbours {before}")).await;
+        back_up(&mut owner, &offer(&mut keeper, "").await, "").await;
+        wait_until_the_film_is_freed(date, &mut owner, &mut keeper).await;
+    });
+}
+
+async fn erase_film(owner: &Household) {
+    owner.on(NAS).erase("docs/film").await.expect("it begins");
+    until("only the friend is awaited", async || {
+        owner.on(NAS).erasure_waits().await == [("nas".to_owned(), p2p_node::report::ErasureWait::Friend)]
+    })
+    .await;
+}
+
+async fn kept_bytes(keeper: &Household) -> u64 {
+    files_below(&directory(keeper).await).iter().map(|file| file.metadata().map_or(0, |of| of.len())).sum()
+}
+
 async fn erase_at_a_friend(date: &SimulatedDate) {
     let mut owner = with_docs(1).await;
     let mut keeper = Household::found_next_door(2).await;
     add_random(&owner, "film", 1, MIB).await;
     let code = offer(&mut keeper, "--size 100M").await;
     back_up(&mut owner, &code, "").await;
-    let kept_bytes = async |keeper: &Household| -> u64 {
-        files_below(&directory(keeper).await).iter().map(|file| file.metadata().map_or(0, |of| of.len())).sum()
-    };
-    assert!(kept_bytes(&keeper).await > MIB);
+    erase_film(&owner).await;
+    wait_until_the_film_is_freed(date, &mut owner, &mut keeper).await;
+}
 
-    owner.on(NAS).erase("docs/film").await.expect("it begins");
-    until("only the friend is awaited", async || {
-        owner.on(NAS).erasure_waits().await == [("nas".to_owned(), p2p_node::report::ErasureWait::Friend)]
-    })
-    .await;
+async fn wait_until_the_film_is_freed(date: &SimulatedDate, owner: &mut Household, keeper: &mut Household) {
+    assert!(kept_bytes(keeper).await > MIB);
     pass_days(date, 32).await;
     assert_eq!(owner.on(NAS).erasure_waits().await.len(), 1, "the friend's alert delays it");
-    run(&mut keeper, NAS, "status --dismiss").await;
+    run(keeper, NAS, "status --dismiss").await;
     for _ in 0..2 {
         pass_days(date, 1).await;
     }
     until("it is finished", async || owner.on(NAS).erasure_waits().await.is_empty()).await;
-    assert!(kept_bytes(&keeper).await < MIB);
-    run(&mut owner, NAS, "backup verify next-door").await;
+    assert!(kept_bytes(keeper).await < MIB);
+    run(owner, NAS, "backup verify next-door").await;
 }
