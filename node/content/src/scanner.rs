@@ -29,6 +29,7 @@ use p2p_protocol::dag::MAX_ENTRIES;
 
 pub use self::{
     checkout::lasting_identity,
+    editors::edited_files,
     filter::{FolderFilter, InnerFolder, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, check_git_file, companion_endings, companions, database_of,

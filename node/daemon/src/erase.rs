@@ -89,6 +89,7 @@ impl LocalNode {
             current: plan.is_current,
             bytes: plan.survey.bytes,
             same_content: plan.survey.twins.clone(),
+            related: plan.survey.related.iter().cloned().collect(),
             searched_all: !plan.survey.is_incomplete,
             pins: plan.pins.iter().map(|pinned| pinned.root.to_string()).collect(),
             revoked_links: self.link_ids(|anchor| is_erased(plan, anchor)),

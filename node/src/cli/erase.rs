@@ -128,6 +128,7 @@ fn describe(report: &EraseReport) -> Vec<String> {
     for (items, sentence) in [
         (former_paths, "Its former paths and conflict copies are erased too"),
         (&report.same_content, "These current files have the same content, and stay"),
+        (&report.related, "These paths or their history may hold a copy, and stay unless you erase them too"),
         (&report.other_links, "These links serve those files"),
         (&report.revoked_links, "These links to it are revoked"),
         (&report.pins, "These pins keep the content until you unpin them"),
@@ -165,6 +166,7 @@ fn wait_line(name: &str, ErasureWaitLine { machine: peer, reason, online }: &Era
         ErasureWait::Friend => "a friend, who holds what is deleted from a backup for 30 days".to_owned(),
         ErasureWait::Freeing => "the end of its grace period, after which the data is overwritten".to_owned(),
         ErasureWait::AppendOnly => "nothing more, but its append-only backup keeps the file".to_owned(),
+        ErasureWait::OnDisk => "nothing more, but its synced folder keeps the file".to_owned(),
     };
     text::escape(&format!("  {}{}: {reason}", machine(peer), if *online { "" } else { " (offline)" }))
 }

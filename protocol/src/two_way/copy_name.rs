@@ -30,6 +30,14 @@ pub fn parse_copy_name(name: &str) -> Option<(String, &str)> {
     shape.starts_with("0000-00-00 00.00").then(|| ([stem, extension].concat(), label))
 }
 
+/// Returns whether the conflict `copy`, whose name says that it is a copy of `original`, may be one of `file` whose stem
+/// was [shortened](name_with_note).
+pub fn may_be_shortened_from(copy: &str, original: &str, file: &str) -> bool {
+    let (stem, extension) = split_extension(file);
+    let is_full = copy.len() + DatabaseLog::Journal.ending().len() + char::MAX_LEN_UTF8 > MAX_BYTES;
+    is_full && original.strip_suffix(extension).is_some_and(|start| stem.starts_with(start))
+}
+
 /// Splits a file name into its stem and its extension, which includes the dot and may be empty.
 pub fn split_extension(name: &str) -> (&str, &str) {
     let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use p2p_node::api::commands::erase::{ErasePreviewRequest, EraseRequest};
 use p2p_node::report::ErasureWait::{self, Confirmation, Pin, Revived};
 use p2p_tests::nodes::erasure::{History, without};
-use tokio::time::{sleep, timeout};
+use tokio::time::{advance, sleep, timeout};
 
 use crate::{
     advice::{run, try_run},
@@ -152,6 +152,7 @@ async fn a_two_way_file_is_erased_with_its_conflict_copy_and_a_later_file_stays(
     }
     home.wait_until_erased(&[SECRET, "conflict, "]).await;
     home.assert_kept(NAS, "docs", &without(before, |_, path| path.starts_with("ids/passport"))).await;
+    assert_eq!(home.on(DESK).status().await.notices, []);
     assert_eq!(home.sh(DESK, "cat ids/* text*"), "renewed\n1\n2\n2");
     home.sh(DESK, "put text 3");
     until("it still syncs", async || home.sh(PI, "cat text") == "3").await;
@@ -204,6 +205,76 @@ async fn files_with_the_same_content_are_named_and_stay() {
     home.assert_kept(DESK, "docs", &without(before, |_, path| path == "passport")).await;
     assert!(home.on(NAS).download(&erased_link).await.is_err());
     assert_eq!(home.on(NAS).download(&old_link).await.unwrap(), "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn copies_that_only_other_histories_or_other_names_have_are_named_and_stay() {
+    let long = "p".repeat(240);
+    let shortened = format!("docs/{} (conflict, desk, 2026-05-03 14.07).txt", &long[..216]);
+    let erased = format!("docs/{long}.txt");
+    let backup = format!("{erased}~");
+    let mut home = with_secret(2).await;
+    for name in ["camera", "removed"] {
+        home.save(DESK, name, "a scan").await;
+    }
+    home.put(DESK, "camera/photo", "a photo").await;
+    run(&mut home, DESK, &format!("mv camera/text {erased}")).await;
+    run(&mut home, DESK, "rm removed").await;
+    for (path, content) in [("docs/copy", "a scan"), (&backup, "a draft"), (&shortened, "an edit")] {
+        home.put(DESK, path, content).await;
+    }
+    home.put(DESK, "docs/p (conflict, desk, 2026-05-03 14.07).txt", "another file").await;
+    run(&mut home, DESK, "rm docs/copy").await;
+
+    let report = home.on(DESK).erase(&erased).await.expect("it begins");
+    assert_eq!(report.related, ["camera/text", "docs/copy", &shortened, &backup, "removed/text"]);
+    assert_eq!((report.same_content.len(), report.bytes), (0, 0));
+    home.wait_for_file(&backup, "a draft").await;
+    for path in &report.related {
+        home.on(DESK).erase(path).await.expect("a related path can be erased");
+    }
+    for name in ["docs", "camera", "removed"] {
+        home.confirm_on(&[NAS], name).await;
+    }
+    home.wait_until_erased(&["a scan", "a draft", "an edit"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_path_that_had_other_content_before_pruned_versions_is_named() {
+    let mut home = with_secret(1).await;
+    home.put(NAS, "docs/passport", "a newer scan").await;
+    for number in 0..12 {
+        home.put(NAS, &format!("docs/{number}"), "a letter").await;
+    }
+    run(&mut home, NAS, "mv docs/passport docs/id").await;
+    advance(Duration::from_secs(25 * 3600)).await;
+    until("versions are pruned", async || home.on(NAS).cat("docs@5/text").await.is_err()).await;
+
+    let report = home.on(NAS).erase("docs/id").await.expect("it begins");
+    assert_eq!(report.related, ["docs/passport"]);
+    home.on(NAS).erase("docs/passport").await.expect("the draft can be erased too");
+    home.wait_until_erased(&[SECRET, "a newer scan"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_synced_folder_that_keeps_the_file_is_named() {
+    for option in ["--exclude passport", "--pause"] {
+        let mut home = household(2).await;
+        home.sh(NAS, &format!("put ids/passport '{SECRET}'; put text 1"));
+        for machine in [NAS, DESK] {
+            run(&mut home, machine, "sync ~/docs --two-way").await;
+        }
+        until("it arrives", async || home.sh(DESK, "ls ids") == "passport").await;
+        run(&mut home, DESK, &format!("sync ~/docs {option}")).await;
+        home.on(NAS).erase("docs/ids/passport").await.expect("it begins");
+        home.confirm_on(&[DESK], "docs").await;
+        let is_named = async || {
+            let notices = home.on(NAS).status().await.notices;
+            notices.iter().any(|notice| notice.message.contains("in the synced folder on desk"))
+        };
+        until(option, is_named).await;
+        assert_eq!(home.sh(DESK, "cat ids/passport"), SECRET);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ const WRAPPINGS: [(&str, &str); 13] = [
 ];
 
 /// Returns the names of the files that `name` may be a backup, swap, lock or temporary file of.
-pub(super) fn edited_files(name: &str) -> impl Iterator<Item = &str> {
+pub fn edited_files(name: &str) -> impl Iterator<Item = &str> {
     let name = without_number(name);
     let wrapped = WRAPPINGS.iter().filter_map(move |(start, end)| name.strip_prefix(start)?.strip_suffix(end));
     // vim names further swap files `.swo`, `.swn` and so on, and adds no leading dot to a name that already has one.

@@ -27,7 +27,9 @@ pub struct EraseReport {
     pub bytes: u64,
     /// Current files that have the same content, and are not erased.
     pub same_content: Vec<String>,
-    /// Whether every folder could be searched for `same_content`.
+    /// Other paths that have had the same content or may hold a draft of it, and are not erased.
+    pub related: Vec<String>,
+    /// Whether every folder could be searched for `same_content` and `related`.
     pub searched_all: bool,
     /// CIDs of this machine's pins that keep the content.
     pub pins: Vec<String>,

@@ -14,6 +14,7 @@ import { session } from './permissions.js';
  * @property {boolean} current
  * @property {number} bytes
  * @property {string[]} same_content
+ * @property {string[]} related
  * @property {boolean} searched_all
  * @property {string[]} pins
  * @property {string[]} revoked_links
@@ -57,6 +58,7 @@ function describe({ paths: [path = 'the file', ...formerPaths], versions, curren
     ...plan.requests.map((request) => h('p', {}, `This was requested on ${peerNames([request.begun_by])}.`)),
     listing('Its former paths and conflict copies are erased too', formerPaths),
     listing('These current files have the same content, and stay', plan.same_content),
+    listing('These paths or their history may hold a copy, and stay unless you erase them too', plan.related),
     plan.searched_all ? null : h('p', {}, 'Not all folders could be searched for files with the same content.'),
     plan.revoked_links.length ? h('p', {}, 'Its share links are revoked.') : null,
     plan.pins.length ? h('p', {}, 'A pin keeps the content until you unpin it.') : null,

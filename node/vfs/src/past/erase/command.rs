@@ -115,23 +115,33 @@ impl Past<'_> {
         unconfirmed.retain(|erasure| !erasure.reports.get(&self.fs.local()).is_some_and(|own| own.is_confirmed()));
 
         // Confirming must not erase a later file at the same path.
-        let erasures = match target {
-            _ if !unconfirmed.is_empty() => unconfirmed,
-            EraseTarget::Requested { .. } if open.is_empty() => return Err(FsError::NothingToConfirm(name)),
-            EraseTarget::Requested { .. } => open,
+        match target {
+            _ if !unconfirmed.is_empty() => self.describe_plan(line, path, unconfirmed).await,
+            EraseTarget::Requested { .. } if open.is_empty() => Err(FsError::NothingToConfirm(name)),
+            EraseTarget::Requested { .. } => self.describe_plan(line, path, open).await,
             EraseTarget::Path(_) => {
-                let new = self.draft_erasure(&line, &path).await?;
-                let tainted = self.tainted_by(&new).await?;
-                let mut covered = BTreeSet::new();
-                for erasure in &open {
-                    covered.extend(self.tainted_by(erasure).await?.iter().map(|version| version.kept.version_key()));
-                }
-                let is_repeated = tainted.iter().all(|version| covered.contains(&version.kept.version_key()));
-                let is_current = tainted.iter().any(|version| version.kept == *line.current());
-                if open.is_empty() || is_current || !is_repeated { vec![new] } else { open }
+                let traced = self.trace(&line, &path).await?;
+                let new = self.draft_erasure(&line, &traced).await;
+                let erasures = if self.is_repeated(&line, &new, &open).await? { open } else { vec![new] };
+                let mut plan = self.describe_plan(line, path, erasures).await?;
+                let doubtful = traced.iter().filter(|former| former.is_in_doubt);
+                plan.survey.related.extend(doubtful.map(|former| join_path(&name, &former.path)));
+                Ok(plan)
             }
-        };
-        self.describe_plan(line, path, erasures).await
+        }
+    }
+
+    /// Returns whether the `open` erasures already cover everything that `new` would erase from `line`.
+    async fn is_repeated(&self, line: &Timeline, new: &PathErasure, open: &[PathErasure]) -> Result<bool> {
+        if open.is_empty() {
+            return Ok(false);
+        }
+        let mut covered = BTreeSet::new();
+        for erasure in open {
+            covered.extend(self.tainted_by(erasure).await?.iter().map(|version| version.kept.version_key()));
+        }
+        let is_covered = |of: &TaintedVersion| of.kept != *line.current() && covered.contains(&of.kept.version_key());
+        Ok(self.tainted_by(new).await?.iter().all(is_covered))
     }
 
     /// Returns the timeline and the path that a reference names. The folder may be in the trash.
@@ -162,17 +172,12 @@ impl Past<'_> {
         Ok((line.ok_or(FsError::Changed(name))?, path))
     }
 
-    /// Returns an unpublished erasure of `path` that covers every version of `line`.
-    async fn draft_erasure(&self, line: &Timeline, path: &[String]) -> Result<PathErasure> {
+    /// Returns an unpublished erasure of the `traced` paths that covers every version of `line`.
+    async fn draft_erasure(&self, line: &Timeline, traced: &[TracedPath]) -> PathErasure {
         let catalogue = &self.fs.deps.catalogue;
-        let (periodic, deletions) = catalogue.snapshots_by_purpose(line);
-        let mut versions = [line.versions(), &periodic, &deletions].concat();
-        versions.retain(Publication::is_content);
-        versions.sort_by_key(|version| std::cmp::Reverse((version == line.current(), version.version)));
-        versions.dedup_by_key(|version| (version.version, version.root));
         let mut paths = ErasedPaths::new();
-        for TracedPath { path, versions, marks, .. } in self.trace(&versions, path).await? {
-            paths.insert(&path, versions, &marks);
+        for TracedPath { path, versions, marks, .. } in traced {
+            paths.insert(path, versions.clone(), marks);
         }
 
         let mut former = Vec::new();
@@ -200,7 +205,7 @@ impl Past<'_> {
             members: members.iter().map(PeerId::to_string).collect(),
         };
         let listing = Publication { time_milliseconds: u64::MAX, ..line.current().clone() };
-        Ok(PathErasure { listing, request, reports: BTreeMap::new() })
+        PathErasure { listing, request, reports: BTreeMap::new() }
     }
 
     fn listed_machines(&self) -> BTreeSet<PeerId> {

@@ -26,7 +26,7 @@ use super::{
     request::{ErasureReport, PathErasure, encode},
     scope::{CoveredVersion, ErasureScope},
 };
-use crate::{ErasureProgress, Fs, FsNotice, Past, Result, anchor::origins};
+use crate::{ErasureProgress, Fs, FsNotice, Past, Result, anchor::origins, tree::composed_path};
 
 /// Longest pause between rounds while an erasure is open. Nothing signals that a pin or a friend's delay has ended.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -367,8 +367,30 @@ impl ErasureStep<'_> {
             waits.insert(ErasureWait::Freeing);
         }
         waits.extend(self.waits_of_backups(report.overwrite));
+        if self.is_left_on_disk().await? {
+            waits.insert(ErasureWait::OnDisk);
+        }
         report.waits = waits;
         Ok(())
+    }
+
+    /// Returns whether the synced folder has the path although the current version lacks it. The machine that asks is
+    /// not checked, because its user has chosen to keep a file that is excluded there.
+    async fn is_left_on_disk(&self) -> Result<bool> {
+        let Some(line) = self.line().filter(|line| line.is_active()) else { return Ok(false) };
+        if self.erasure.listing.publisher == self.fs.local() {
+            return Ok(false);
+        }
+        let request = &self.erasure.request;
+        for folder in self.fs.synced_sources().into_iter().filter(|folder| folder.name == request.folder.name) {
+            let paths = request.paths.clone();
+            for path in self.fs.deps.blocking.run(move || paths.on_disk(&folder.path)).await? {
+                if !matches!(self.fs.view_of(line.current())?.link(&composed_path(&path)).await, Ok(Some(_))) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     fn waits_of_backups(&self, pass: u64) -> Vec<ErasureWait> {
@@ -396,6 +418,7 @@ impl ErasureStep<'_> {
             for wait in self.erasure.waits_of(&machine) {
                 places.push(match wait {
                     ErasureWait::AppendOnly => format!("in an append-only backup of {name}"),
+                    ErasureWait::OnDisk => format!("in the synced folder on {name}, which is paused or excludes it"),
                     _ if catalogue.has_departed(&machine) => format!("on {name}, which has left the network"),
                     ErasureWait::Confirmation => format!("on {name}, which had not agreed before the lock-out"),
                     _ => continue,

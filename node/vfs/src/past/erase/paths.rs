@@ -2,14 +2,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     ops::Range,
+    path::Path,
 };
 
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{Cid, two_way::copy_name::name_without_conflict};
 use serde::{Deserialize, Serialize};
 
-use crate::original_name;
+use crate::{original_name, tree::TreePath};
 
 /// The salted hash of a path or of some content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
@@ -37,6 +39,12 @@ impl EntryMark {
         let start = &bytes[..bytes.len().min(Self::START_BYTES)];
         Self::Start(blake3::Hasher::new().update(&size.to_be_bytes()).update(start).finalize())
     }
+}
+
+/// Returns the name of the file that `name` is a conflict copy of, if it has the form of one.
+pub(super) fn uncopied_name(name: &str) -> Option<String> {
+    let original = name_without_conflict(name).unwrap_or_else(|| original_name(name));
+    (original != name).then_some(original)
 }
 
 /// When a path belonged to the erased file. At other times, another file may have had it.
@@ -103,6 +111,25 @@ impl ErasedPaths {
         self.spans.get(&hash).is_some_and(|spans| spans.iter().any(|span| span.versions == Self::ALWAYS))
     }
 
+    /// Returns the paths in the folder at `top` that are [always erased](Self::is_always_erased). Blocks.
+    pub(super) fn on_disk(&self, top: &Path) -> Vec<TreePath> {
+        let mut found = Vec::new();
+        let mut open = vec![(TreePath::new(), Self::TOP)];
+        while let Some((above, directory)) = open.pop() {
+            for entry in fs::read_dir(top.join(above.join("/"))).into_iter().flatten().flatten() {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let child = self.child(directory, &name);
+                let path = [&above[..], &[name]].concat();
+                if self.is_always_erased(&path) {
+                    found.push(path);
+                } else if self.has_below(child) {
+                    open.push((path, child));
+                }
+            }
+        }
+        found
+    }
+
     /// Returns whether `path` is the one that the user has named, or a conflict copy or a log of it.
     pub(super) fn is_always_erased(&self, path: &[String]) -> bool {
         let Some((name, above)) = path.split_last() else { return false };
@@ -117,11 +144,7 @@ impl ErasedPaths {
 
     /// Yields the spans of an entry's own path and, if it is a conflict copy, of the file that it is a copy of.
     fn spans_of(&self, parent: SaltedHash, name: &str) -> impl Iterator<Item = &PathSpan> {
-        let shorter = |name: &String| {
-            let original = name_without_conflict(name).unwrap_or_else(|| original_name(name));
-            (original != *name).then_some(original)
-        };
-        let names = std::iter::successors(Some(name.to_owned()), shorter);
+        let names = std::iter::successors(Some(name.to_owned()), |name| uncopied_name(name));
         names.filter_map(move |name| self.spans.get(&self.child(parent, &name))).flatten()
     }
 

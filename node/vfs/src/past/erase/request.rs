@@ -60,6 +60,9 @@ pub enum ErasureWait {
     Freeing,
     /// One of its backups cannot delete anything. The erasure finishes without that backup.
     AppendOnly,
+    /// Its synced folder has not deleted the file, because the folder excludes it or is paused. The erasure finishes
+    /// without that copy.
+    OnDisk,
 }
 
 /// One machine's progress. It is also that machine's only record of it.
@@ -162,7 +165,7 @@ impl Past<'_> {
         for machine in erasure.machines().into_iter().filter(|machine| !self.fs.deps.catalogue.has_departed(machine)) {
             waits.extend(erasure.waits_of(&machine).into_iter().map(|wait| (machine, wait)));
         }
-        waits.retain(|(_, wait)| *wait != ErasureWait::AppendOnly);
+        waits.retain(|(_, wait)| !matches!(wait, ErasureWait::AppendOnly | ErasureWait::OnDisk));
         // The lock-out has cancelled the request on the machines that had not agreed, so their versions stay.
         if self.fs.deps.catalogue.is_excluded(&erasure.listing.publisher) {
             waits.retain(|(_, wait)| !matches!(wait, ErasureWait::Confirmation | ErasureWait::OtherVersions));

@@ -143,10 +143,15 @@ impl Past<'_> {
     pub(super) fn published_in(&self, scope: &ErasureScope) -> Vec<CoveredVersion> {
         let mut covered = Vec::new();
         for name in scope.names() {
-            let mut kept = self.fs.deps.catalogue.kept_for(name);
-            kept.extend(self.fs.writable(name).versions().filter(|mark| mark.lineage.trash && !mark.removed).cloned());
-            covered.extend(kept.into_iter().filter_map(|kept| scope.cover(name, kept)));
+            covered.extend(self.keepers_of(name).into_iter().filter_map(|kept| scope.cover(name, kept)));
         }
         covered
+    }
+
+    /// Returns the publications of the catalogue that keep content of `name`, even if it is in the trash.
+    pub(super) fn keepers_of(&self, name: &str) -> Vec<Publication> {
+        let mut kept = self.fs.deps.catalogue.kept_for(name);
+        kept.extend(self.fs.writable(name).versions().filter(|mark| mark.lineage.trash && !mark.removed).cloned());
+        kept
     }
 }

@@ -3,6 +3,7 @@
 //! Where the evidence of a move is unclear, only that very content is erased from the other path.
 
 use std::{
+    cmp::Reverse,
     collections::{HashMap, HashSet},
     ops::Range,
 };
@@ -32,11 +33,17 @@ pub(super) struct TracedPath {
     follows_edits: bool,
     /// Whether the next older version may still have the entry there.
     is_open: bool,
+    /// Whether the path had other content before versions that were pruned. That may be a draft or another file.
+    pub(super) is_in_doubt: bool,
 }
 
 impl TracedPath {
+    fn new(path: TreePath, versions: Range<u64>, marks: Vec<EntryMark>, follows_edits: bool) -> Self {
+        Self { path, versions, marks, follows_edits, is_open: true, is_in_doubt: false }
+    }
+
     fn always(path: TreePath) -> Self {
-        Self { path, versions: ErasedPaths::ALWAYS, marks: Vec::new(), follows_edits: true, is_open: true }
+        Self::new(path, ErasedPaths::ALWAYS, Vec::new(), true)
     }
 
     fn is_former(&self) -> bool {
@@ -67,12 +74,18 @@ pub(super) async fn entries_below(
 }
 
 impl Past<'_> {
-    /// Returns `path`, the logs that it has had if it is a database, and its former paths in `versions`, which are
-    /// ordered newest first.
-    pub(super) async fn trace(&self, versions: &[Publication], path: &[String]) -> Result<Vec<TracedPath>> {
+    /// Returns `path`, the logs that it has had if it is a database, and its former paths in the versions and
+    /// snapshots of `line`.
+    pub(super) async fn trace(&self, line: &Timeline, path: &[String]) -> Result<Vec<TracedPath>> {
+        let (periodic, deletions) = self.fs.deps.catalogue.snapshots_by_purpose(line);
+        let mut versions = [line.versions(), &periodic, &deletions].concat();
+        versions.retain(Publication::is_content);
+        versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));
+        versions.dedup_by_key(|version| (version.version, version.root));
+
         let mut traced = vec![TracedPath::always(path.to_vec())];
         let mut newer: Option<View> = None;
-        for version in versions {
+        for version in &versions {
             let view = self.fs.view_of(version)?;
             match self.trace_step(newer.as_ref(), &view, &mut traced).await {
                 Ok(true) => newer = Some(view),
@@ -111,6 +124,7 @@ impl Past<'_> {
                 // In the versions that were pruned, another file may have taken the place of a deleted one.
                 let may_differ = known.follows_edits && (!has_gap || older.is_directory(&known.path).await?);
                 known.is_open = before.is_some() && (is_same || may_differ);
+                known.is_in_doubt = before.is_some() && !known.is_open && known.follows_edits;
                 if known.is_open {
                     known.versions.start = old.version;
                 }
@@ -188,7 +202,7 @@ impl Past<'_> {
                 // A backup may have versions that were pruned here. Its files are recognised by their start, and its
                 // directories by their path alone.
                 let end = if file.is_some() { first + 1 } else { moved.max(first + 1) };
-                former.push(TracedPath { path, versions: first..end, marks, follows_edits, is_open: true });
+                former.push(TracedPath::new(path, first..end, marks, follows_edits));
             }
         }
         Ok(former)
