@@ -128,7 +128,10 @@ fn describe(report: &EraseReport) -> Vec<String> {
     for (items, sentence) in [
         (former_paths, "Its former paths and conflict copies are erased too"),
         (&report.same_content, "These current files have the same content, and stay"),
-        (&report.related, "These paths or their history may hold a copy, and stay unless you erase them too"),
+        (
+            &report.related,
+            "These may hold a copy, perhaps only in their history, and stay. Erasing one also deletes what it holds now",
+        ),
         (&report.other_links, "These links serve those files"),
         (&report.revoked_links, "These links to it are revoked"),
         (&report.pins, "These pins keep the content until you unpin them"),

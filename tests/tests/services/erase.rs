@@ -217,7 +217,7 @@ async fn copies_that_only_other_histories_or_other_names_have_are_named_and_stay
     for name in ["camera", "removed"] {
         home.save(DESK, name, "a scan").await;
     }
-    home.put(DESK, "camera/photo", "a photo").await;
+    home.put(DESK, &format!("camera/{long}.txt~"), "the backup of another file").await;
     run(&mut home, DESK, &format!("mv camera/text {erased}")).await;
     run(&mut home, DESK, "rm removed").await;
     for (path, content) in [("docs/copy", "a scan"), (&backup, "a draft"), (&shortened, "an edit")] {

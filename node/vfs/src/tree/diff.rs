@@ -89,7 +89,8 @@ pub(crate) fn take_moves_by<K: Hash + Eq>(
     let mut moves = Vec::new();
     for keeps_name in [true, false] {
         let key = |change: &PathChange, link: ChildLink| {
-            (identity(link.cid), change.path.last().filter(|_| keeps_name).cloned())
+            let name = if keeps_name { change.path.last().cloned() } else { None };
+            (identity(link.cid), name)
         };
         let mut gone: HashMap<_, Vec<usize>> = HashMap::new();
         for (at, change) in changes.iter().enumerate().rev().filter(|(_, change)| change.new.is_none()) {

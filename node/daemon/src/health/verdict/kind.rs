@@ -160,7 +160,7 @@ finding_kinds! {
         VersionsDropped => "dropped",
         /// Another machine has begun to erase a path, and this machine has not agreed yet.
         ErasureRequested => "erase",
-        /// An erasure has finished without a departed machine or an append-only backup.
+        /// An erasure has finished although the file may remain somewhere, such as on a departed machine.
         NotErased => "erase",
         /// A synced folder or a drive has rewritten many files at once, or a device has deleted them.
         FilesRewritten => "rewritten",

@@ -9,6 +9,7 @@ use std::{
 };
 
 use p2p_node_cluster::{copies::repair::pins::PinTarget, names::catalogue::LiveChange};
+use p2p_node_content::scanner::is_excluded_path;
 use p2p_node_util::{
     boxed, lock,
     plain_text::composed,
@@ -18,7 +19,10 @@ use p2p_protocol::{
     Cid, PeerId,
     catalogue::{Publication, Timeline},
 };
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::{
+    sync::{Notify, broadcast, watch},
+    time::timeout,
+};
 
 use super::{
     EntryMark, ErasedPaths, ErasureWait, SaltedHash,
@@ -33,6 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a round waits for further changes, because revisions arrive in bursts.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
+
+/// How long a synced folder's disk may take to spin up and answer. A hung one must not hold up all erasures.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns what this machine's backups still have to do for an erasure.
 type BackupLookup = dyn Fn(&BackupErasure) -> Vec<ErasureWait> + Send + Sync;
@@ -367,25 +374,31 @@ impl ErasureStep<'_> {
             waits.insert(ErasureWait::Freeing);
         }
         waits.extend(self.waits_of_backups(report.overwrite));
-        if self.is_left_on_disk().await? {
+        // The disk is read once this machine is done, and again only while it has the file, so that it can sleep.
+        let was_clean = report.waits.iter().all(|wait| *wait == ErasureWait::AppendOnly);
+        if !was_clean && waits.iter().all(|wait| !wait.is_blocking()) && self.may_be_on_disk().await? {
             waits.insert(ErasureWait::OnDisk);
         }
         report.waits = waits;
         Ok(())
     }
 
-    /// Returns whether the synced folder has the path although the current version lacks it. The machine that asks is
-    /// not checked, because its user has chosen to keep a file that is excluded there.
-    async fn is_left_on_disk(&self) -> Result<bool> {
+    /// Returns whether the synced folder cannot be read, or has the path although the current version lacks it.
+    async fn may_be_on_disk(&self) -> Result<bool> {
         let Some(line) = self.line().filter(|line| line.is_active()) else { return Ok(false) };
-        if self.erasure.listing.publisher == self.fs.local() {
-            return Ok(false);
-        }
         let request = &self.erasure.request;
+        let is_eraser = self.erasure.listing.publisher == self.fs.local();
         for folder in self.fs.synced_sources().into_iter().filter(|folder| folder.name == request.folder.name) {
             let paths = request.paths.clone();
-            for path in self.fs.deps.blocking.run(move || paths.on_disk(&folder.path)).await? {
-                if !matches!(self.fs.view_of(line.current())?.link(&composed_path(&path)).await, Ok(Some(_))) {
+            let search = self.fs.deps.blocking.run(move || {
+                let mut found = paths.on_disk(&folder.path)?;
+                // The user who asks has chosen to keep a file that is excluded on their own machine.
+                found.retain(|path| !(is_eraser && is_excluded_path(&folder.path, &folder.exclude, path)));
+                std::io::Result::Ok(found)
+            });
+            let Ok(Ok(Ok(found))) = timeout(DISK_TIMEOUT, search).await else { return Ok(true) };
+            for path in found {
+                if self.fs.view_of(line.current())?.link(&composed_path(&path)).await?.is_none() {
                     return Ok(true);
                 }
             }
@@ -418,7 +431,9 @@ impl ErasureStep<'_> {
             for wait in self.erasure.waits_of(&machine) {
                 places.push(match wait {
                     ErasureWait::AppendOnly => format!("in an append-only backup of {name}"),
-                    ErasureWait::OnDisk => format!("in the synced folder on {name}, which is paused or excludes it"),
+                    ErasureWait::OnDisk => {
+                        format!("in the synced folder on {name}, which excludes it or is not syncing")
+                    }
                     _ if catalogue.has_departed(&machine) => format!("on {name}, which has left the network"),
                     ErasureWait::Confirmation => format!("on {name}, which had not agreed before the lock-out"),
                     _ => continue,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     ops::Range,
     path::Path,
 };
@@ -112,22 +112,23 @@ impl ErasedPaths {
     }
 
     /// Returns the paths in the folder at `top` that are [always erased](Self::is_always_erased). Blocks.
-    pub(super) fn on_disk(&self, top: &Path) -> Vec<TreePath> {
+    pub(super) fn on_disk(&self, top: &Path) -> io::Result<Vec<TreePath>> {
         let mut found = Vec::new();
         let mut open = vec![(TreePath::new(), Self::TOP)];
         while let Some((above, directory)) = open.pop() {
-            for entry in fs::read_dir(top.join(above.join("/"))).into_iter().flatten().flatten() {
+            for entry in fs::read_dir(top.join(above.join("/")))? {
+                let entry = entry?;
                 let name = entry.file_name().to_string_lossy().into_owned();
                 let child = self.child(directory, &name);
                 let path = [&above[..], &[name]].concat();
                 if self.is_always_erased(&path) {
                     found.push(path);
-                } else if self.has_below(child) {
+                } else if self.has_below(child) && entry.file_type()?.is_dir() {
                     open.push((path, child));
                 }
             }
         }
-        found
+        Ok(found)
     }
 
     /// Returns whether `path` is the one that the user has named, or a conflict copy or a log of it.

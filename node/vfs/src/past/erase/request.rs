@@ -60,9 +60,16 @@ pub enum ErasureWait {
     Freeing,
     /// One of its backups cannot delete anything. The erasure finishes without that backup.
     AppendOnly,
-    /// Its synced folder has not deleted the file, because the folder excludes it or is paused. The erasure finishes
-    /// without that copy.
+    /// Its synced folder has not deleted the file, because the folder excludes it or is not syncing. The erasure
+    /// finishes without that copy.
     OnDisk,
+}
+
+impl ErasureWait {
+    /// Returns whether the erasure stays unfinished, rather than finishing with an exception.
+    pub(super) fn is_blocking(self) -> bool {
+        !matches!(self, Self::AppendOnly | Self::OnDisk)
+    }
 }
 
 /// One machine's progress. It is also that machine's only record of it.
@@ -165,7 +172,7 @@ impl Past<'_> {
         for machine in erasure.machines().into_iter().filter(|machine| !self.fs.deps.catalogue.has_departed(machine)) {
             waits.extend(erasure.waits_of(&machine).into_iter().map(|wait| (machine, wait)));
         }
-        waits.retain(|(_, wait)| !matches!(wait, ErasureWait::AppendOnly | ErasureWait::OnDisk));
+        waits.retain(|(_, wait)| wait.is_blocking());
         // The lock-out has cancelled the request on the machines that had not agreed, so their versions stay.
         if self.fs.deps.catalogue.is_excluded(&erasure.listing.publisher) {
             waits.retain(|(_, wait)| !matches!(wait, ErasureWait::Confirmation | ErasureWait::OtherVersions));

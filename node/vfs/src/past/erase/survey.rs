@@ -1,12 +1,14 @@
 //! Finds out what erasing some entries would free, and which other files have the same content or may have some of it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap, HashSet},
+};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::trash_tree_name};
 use p2p_node_content::scanner::edited_files;
 use p2p_protocol::{
-    Cid,
     catalogue::Publication,
     dag::ChildLink,
     two_way::{ContentId, copy_name::may_be_shortened_from},
@@ -16,8 +18,8 @@ use tokio::task::coop::consume_budget;
 use super::{find::TaintedVersion, paths::uncopied_name, trace::entries_below};
 use crate::{
     Fs, Past, Result,
-    past::{moves::CONCURRENT_READS, usage::ChunkTally},
-    tree::{DraftNodes, TreePath, join_path},
+    past::{CONCURRENT_VERSIONS, moves::CONCURRENT_READS, usage::ChunkTally},
+    tree::{DraftNodes, EditableTree, TreePath, join_path},
     two_way::{DescribedLink, describe_root},
 };
 
@@ -48,8 +50,8 @@ struct ErasedFiles {
     ids: HashSet<ContentId>,
     /// The sizes of those files.
     sizes: BTreeSet<u64>,
-    /// The names of the erased entries, by their directory.
-    names: HashMap<TreePath, BTreeSet<String>>,
+    /// The paths of the erased entries, by their folder.
+    paths: HashMap<String, BTreeSet<TreePath>>,
 }
 
 impl ErasedFiles {
@@ -58,54 +60,63 @@ impl ErasedFiles {
         self.sizes.first().is_some_and(|smallest| link.tsize >= *smallest)
     }
 
-    /// Returns whether the entry `name` of `directory` is named like an editor's copy of an erased file, or like a
-    /// conflict copy whose name was too long to keep whole.
-    fn has_namesake(&self, directory: &[String], name: &str) -> bool {
-        let Some(erased) = self.names.get(directory) else { return false };
-        let is_shortened = |original: String| erased.iter().any(|file| may_be_shortened_from(name, &original, file));
-        edited_files(name).any(|file| erased.contains(file)) || uncopied_name(name).is_some_and(is_shortened)
+    /// Returns whether `path` in `folder` is named like an editor's copy of an erased file, or like a conflict copy
+    /// whose name was too long to keep whole.
+    fn has_namesake(&self, folder: &str, path: &[String]) -> bool {
+        let (Some(erased), Some((name, directory))) = (self.paths.get(folder), path.split_last()) else { return false };
+        let mut siblings = erased.iter().filter_map(|path| path.split_last()).filter(|(_, above)| *above == directory);
+        siblings.any(|(file, _)| {
+            edited_files(name).any(|edited| edited == file)
+                || uncopied_name(name).is_some_and(|original| may_be_shortened_from(name, &original, file))
+        })
     }
 }
 
 /// A version, snapshot or trash tree that is searched.
 struct SearchedTree<'a> {
-    name: String,
+    /// The folder's name. A snapshot or trash tree is published under another name.
+    name: &'a str,
+    tree: EditableTree,
     nodes: DraftNodes<FetchJob>,
-    top: ChildLink,
-    /// The number of components above the folder's own paths. A trash tree has its batches there.
-    depth: usize,
+    is_current: bool,
     erased: HashSet<&'a TreePath>,
 }
 
-impl<'a> SearchedTree<'a> {
-    /// Returns `None` if this machine lacks the tree's key.
-    fn open(fs: &Fs, name: String, kept: &Publication, tainted: &'a [TaintedVersion]) -> Option<Self> {
-        let tree = fs.open_content(kept.clone()).ok()?;
-        let own = tainted.iter().filter(|version| version.kept.version_key() == kept.version_key());
-        Some(Self {
-            depth: usize::from(kept.name == Some(trash_tree_name(&name))),
-            name,
-            nodes: fs.nodes(&tree),
-            top: ChildLink { cid: tree.root(), tsize: kept.size },
-            erased: own.flat_map(|version| &version.entries).map(|entry| &entry.place).collect(),
-        })
+impl SearchedTree<'_> {
+    fn is_trash(&self) -> bool {
+        self.tree.head.name == Some(trash_tree_name(self.name))
+    }
+
+    /// Returns the topmost entries that differ in `newer`, or else the top directory. Versions share most entries, so
+    /// the work grows with the changes between them.
+    async fn entries_not_in(&self, fs: &Fs, newer: Option<&Self>) -> Result<Vec<SearchedEntry<'_>>> {
+        let Some(newer) = newer.filter(|newer| !newer.is_trash() && !self.is_trash()) else {
+            let link = ChildLink { cid: self.tree.root(), tsize: self.tree.head.size };
+            return Ok(vec![SearchedEntry { tree: self, place: Vec::new(), link }]);
+        };
+        let changes = fs.topmost_changes(&self.tree, &newer.tree).await?.into_iter();
+        Ok(changes
+            .filter_map(|change| Some(SearchedEntry { tree: self, link: change.old?, place: change.path }))
+            .collect())
     }
 }
 
 /// An entry of a searched tree.
+#[derive(Clone)]
 struct SearchedEntry<'a> {
     tree: &'a SearchedTree<'a>,
+    /// Its path in the tree, which in a trash tree starts with a batch.
     place: TreePath,
     link: ChildLink,
 }
 
-impl<'a> SearchedEntry<'a> {
+impl SearchedEntry<'_> {
     fn path(&self) -> &[String] {
-        self.place.get(self.tree.depth..).unwrap_or_default()
+        self.place.get(usize::from(self.tree.is_trash())..).unwrap_or_default()
     }
 
     fn reference(&self) -> String {
-        join_path(&self.tree.name, self.path())
+        join_path(self.tree.name, self.path())
     }
 
     /// Returns whether the store's index shows that the entry's root is all of it. That is much cheaper than a read,
@@ -117,84 +128,89 @@ impl<'a> SearchedEntry<'a> {
     }
 
     /// Returns whether the entry has the content of one of the `files`, and the entries inside it.
-    async fn examine(&self, fs: &Fs, files: &ErasedFiles) -> Result<(bool, BTreeMap<String, ChildLink>)> {
+    async fn examine(&self, fs: &Fs, files: &ErasedFiles) -> Result<(bool, Vec<Self>)> {
         consume_budget().await;
         let tsize = self.link.tsize;
         let has_size = files.sizes.range(tsize.saturating_sub(MAX_ROOT_OVERHEAD)..=tsize).next().is_some();
         if !has_size && self.is_one_chunk(fs)? {
-            return Ok((false, BTreeMap::new()));
+            return Ok((false, Vec::new()));
         }
-        Ok(match describe_root(&self.tree.nodes, self.link).await? {
-            DescribedLink::Entry(file) => (files.ids.contains(&file.id), BTreeMap::new()),
-            DescribedLink::Directory(_) => (false, self.tree.nodes.entries(self.link.cid).await?.unwrap_or_default()),
-        })
-    }
-
-    fn child(&self, name: String, link: ChildLink) -> Self {
-        Self { tree: self.tree, place: [&self.place[..], &[name]].concat(), link }
+        if let DescribedLink::Entry(file) = describe_root(&self.tree.nodes, self.link).await? {
+            return Ok((files.ids.contains(&file.id), Vec::new()));
+        }
+        let inside = self.tree.nodes.entries(self.link.cid).await?.into_iter().flatten();
+        let child = |(name, link)| Self { tree: self.tree, place: [&self.place[..], &[name]].concat(), link };
+        Ok((false, inside.map(child).collect()))
     }
 }
 
 struct TwinSearch<'a> {
     fs: &'a Fs,
     files: &'a ErasedFiles,
-    /// The entries that were examined, by folder, parent and name. Versions share most of them.
-    seen: HashMap<(&'a str, TreePath), HashSet<(String, Cid)>>,
+    /// The number of entries that may still be examined.
     budget: usize,
-    namesakes: BTreeSet<String>,
-    is_incomplete: bool,
+    /// The chunks of the twins, which an erasure does not free.
+    kept: ChunkTally,
+    survey: ContentSurvey,
 }
 
-impl<'a> TwinSearch<'a> {
-    /// Returns the entries of `trees` that have the content of an erased file. All trees are read together, one level
-    /// at a time, so the number of round trips does not grow with the number of versions.
-    async fn twins_in(&mut self, trees: &'a [SearchedTree<'a>]) -> Vec<SearchedEntry<'a>> {
+impl TwinSearch<'_> {
+    /// Searches the `trees` of one folder, which are ordered newest first. They are read together, one level at a
+    /// time, so the number of round trips does not grow with the number of versions.
+    async fn search(&mut self, trees: &[SearchedTree<'_>]) {
         let Self { fs, files, .. } = *self;
+        let newer = std::iter::once(None).chain(trees.iter().map(Some));
+        let comparisons = Vec::from_iter(trees.iter().zip(newer).map(|(tree, newer)| tree.entries_not_in(fs, newer)));
+        let mut comparisons = stream::iter(comparisons).buffered(CONCURRENT_VERSIONS);
+        let mut level = Vec::new();
+        while let Some(entries) = comparisons.next().await {
+            self.survey.is_incomplete |= entries.is_err();
+            level.extend(self.worth_examining(entries.unwrap_or_default()));
+        }
+
         let mut twins = Vec::new();
-        let mut level =
-            Vec::from_iter(trees.iter().map(|tree| SearchedEntry { tree, place: Vec::new(), link: tree.top }));
-        level.retain(|top| files.may_be_in(&top.link));
         while !level.is_empty() {
-            let examine = |entry: SearchedEntry<'a>| async move { (entry.examine(fs, files).await, entry) };
-            let reads = Vec::from_iter(std::mem::take(&mut level).into_iter().map(examine));
-            let mut examined = stream::iter(reads).buffered(CONCURRENT_READS);
-            while let Some((outcome, entry)) = examined.next().await {
+            let examined = std::mem::take(&mut level);
+            let reads = Vec::from_iter(examined.iter().map(|entry| entry.examine(fs, files)));
+            let mut outcomes = stream::iter(reads).buffered(CONCURRENT_READS).zip(stream::iter(&examined));
+            while let Some((outcome, entry)) = outcomes.next().await {
                 match outcome {
-                    Ok((true, _)) => twins.push(entry),
-                    Ok((false, inside)) => level.extend(self.worth_examining(&entry, inside)),
-                    Err(_) => self.is_incomplete = true,
+                    Ok((true, _)) => twins.push(entry.clone()),
+                    Ok((false, inside)) => level.extend(self.worth_examining(inside)),
+                    Err(_) => self.survey.is_incomplete = true,
                 }
             }
         }
-        twins
+        self.record(&twins).await;
     }
 
-    fn worth_examining(
-        &mut self,
-        parent: &SearchedEntry<'a>,
-        inside: BTreeMap<String, ChildLink>,
-    ) -> Vec<SearchedEntry<'a>> {
-        let mut wanted = Vec::new();
-        for (name, link) in inside {
-            let is_namesake = self.files.has_namesake(parent.path(), &name);
-            if !is_namesake && !self.files.may_be_in(&link) {
-                continue;
+    /// Notes the namesakes among `entries`, and returns those that may be or contain a twin.
+    fn worth_examining<'a>(&mut self, mut entries: Vec<SearchedEntry<'a>>) -> Vec<SearchedEntry<'a>> {
+        entries.retain(|entry| !entry.tree.erased.contains(&entry.place));
+        let namesakes = entries.iter().filter(|entry| self.files.has_namesake(entry.tree.name, entry.path()));
+        self.survey.related.extend(namesakes.map(SearchedEntry::reference));
+        entries.retain(|entry| self.files.may_be_in(&entry.link));
+        self.survey.is_incomplete |= entries.len() > self.budget;
+        entries.truncate(self.budget);
+        self.budget -= entries.len();
+        entries
+    }
+
+    async fn record(&mut self, twins: &[SearchedEntry<'_>]) {
+        let mut counted = HashSet::new();
+        let mut counts = Vec::new();
+        for twin in twins {
+            if twin.tree.is_current {
+                self.survey.twins.push(twin.reference());
+            } else {
+                self.survey.related.insert(twin.reference());
             }
-            let entry = parent.child(name.clone(), link);
-            if parent.tree.erased.contains(&entry.place) {
-                continue;
-            }
-            if is_namesake {
-                self.namesakes.insert(entry.reference());
-            }
-            if self.budget == 0 {
-                self.is_incomplete = true;
-            } else if self.seen.entry((&parent.tree.name, parent.place.clone())).or_default().insert((name, link.cid)) {
-                self.budget -= 1;
-                wanted.push(entry);
+            if counted.insert(twin.link.cid) {
+                counts.push(self.kept.add_links(&twin.tree.nodes, vec![twin.link]));
             }
         }
-        wanted
+        // A twin that cannot be counted makes the erasure seem to free more, which the user is told is an upper bound.
+        stream::iter(counts).buffered(CONCURRENT_READS).count().await;
     }
 }
 
@@ -206,9 +222,11 @@ impl Past<'_> {
         let mut erased = Vec::new();
         for version in tainted {
             let nodes = self.fs.nodes(&self.fs.open_version(version.kept.clone())?);
-            for (name, directory) in version.entries.iter().filter_map(|entry| entry.path.split_last()) {
-                files.names.entry(directory.to_vec()).or_default().insert(name.clone());
-            }
+            files
+                .paths
+                .entry(version.name.clone())
+                .or_default()
+                .extend(version.entries.iter().map(|of| of.path.clone()));
             let links = Vec::from_iter(version.entries.iter().map(|of| of.link).filter(|of| !seen.contains(&of.cid)));
             for link in &links {
                 let below = entries_below(&nodes, (Vec::new(), *link), |link| seen.contains(&link.cid)).await;
@@ -224,63 +242,56 @@ impl Past<'_> {
             erased.push((nodes, links));
         }
 
-        let (present, earlier) = self.trees_to_search(current, tainted).await?;
+        let mut folders: Vec<Publication> = self.fs.names().await.try_collect().await?;
+        folders.retain(|folder| self.fs.may_change(folder));
+        folders.extend(self.fs.trashed().await.iter().map(|line| line.current().clone()));
+        // The file's own folder comes first, because the budget may not reach the others.
+        folders.sort_by_key(|folder| folder.name != current.name);
         let mut search = TwinSearch {
             fs: self.fs,
             files: &files,
-            seen: HashMap::new(),
             budget: MAX_EXAMINED,
-            namesakes: BTreeSet::new(),
-            is_incomplete: false,
+            kept: ChunkTally::default(),
+            survey: ContentSurvey::default(),
         };
-        let twins = search.twins_in(&present).await;
-        let former_twins = search.twins_in(&earlier).await;
-        let mut survey = ContentSurvey {
-            bytes: 0,
-            twins: twins.iter().map(SearchedEntry::reference).collect(),
-            related: search.namesakes,
-            is_incomplete: search.is_incomplete,
-        };
-        survey.twins.sort();
-        survey.related.extend(former_twins.iter().map(SearchedEntry::reference));
+        for folder in folders {
+            let name = folder.name.clone().unwrap_or_else(|| folder.root.to_string());
+            search.search(&self.trees_to_search(&name, folder, tainted)?).await;
+        }
+
+        let TwinSearch { kept, mut survey, .. } = search;
         for twin in &survey.twins {
             survey.related.remove(twin);
         }
-
-        // Lost chunks use no space, so a failure to count them is ignored.
-        let tally = ChunkTally::default();
-        let mut counted = HashSet::new();
-        for twin in twins.iter().chain(&former_twins).filter(|twin| counted.insert((&twin.tree.name, twin.link.cid))) {
-            let _kept_bytes = tally.add_links(&twin.tree.nodes, vec![twin.link]).await;
-        }
         for (nodes, links) in erased {
-            survey.bytes += tally.add_links(&nodes, links).await.unwrap_or(0);
+            // Lost chunks use no space.
+            survey.bytes += kept.add_links(&nodes, links).await.unwrap_or(0);
         }
         Ok(survey)
     }
 
-    /// Returns the current versions of all folders, and then everything else that keeps their content. The folder of
-    /// `current` comes first, because the search may not reach the others.
-    async fn trees_to_search<'a>(
+    /// Returns `current`, and then everything else that keeps content of its folder and that this machine can decrypt.
+    fn trees_to_search<'a>(
         &self,
-        current: &Publication,
+        name: &'a str,
+        current: Publication,
         tainted: &'a [TaintedVersion],
-    ) -> Result<(Vec<SearchedTree<'a>>, Vec<SearchedTree<'a>>)> {
-        let mut folders: Vec<Publication> = self.fs.names().await.try_collect().await?;
-        folders.retain(|folder| self.fs.may_change(folder));
-        folders.sort_by_key(|folder| folder.name != current.name);
-        let mut present = Vec::new();
-        for folder in &folders {
-            let name = folder.name.clone().unwrap_or_else(|| folder.root.to_string());
-            present.extend(SearchedTree::open(self.fs, name, folder, tainted));
+    ) -> Result<Vec<SearchedTree<'a>>> {
+        let mut earlier = self.keepers_of(name);
+        earlier.extend(self.held(Some(name))?.into_iter().map(|held| held.publication));
+        earlier.sort_by_key(|kept| {
+            let number = kept.lineage.snapshot_of.unwrap_or(kept.version);
+            (kept.name == Some(trash_tree_name(name)), Reverse(number))
+        });
+        let mut trees = Vec::new();
+        for (at, kept) in std::iter::once(current).chain(earlier).enumerate() {
+            let own = tainted.iter().filter(|version| version.kept.version_key() == kept.version_key());
+            let erased = own.flat_map(|version| &version.entries).map(|entry| &entry.place).collect();
+            let is_current = at == 0 && kept.is_content();
+            if let Ok(tree) = self.fs.open_content(kept) {
+                trees.push(SearchedTree { name, nodes: self.fs.nodes(&tree), tree, is_current, erased });
+            }
         }
-
-        folders.extend(self.fs.trashed().await.iter().map(|line| line.current().clone()));
-        let mut earlier = Vec::new();
-        for name in folders.iter().filter_map(|folder| folder.name.as_ref()) {
-            let kept = self.keepers_of(name);
-            earlier.extend(kept.iter().filter_map(|kept| SearchedTree::open(self.fs, name.clone(), kept, tainted)));
-        }
-        Ok((present, earlier))
+        Ok(trees)
     }
 }
