@@ -241,7 +241,9 @@ async fn copies_that_only_other_histories_or_other_names_have_are_named_and_stay
 
 #[tokio::test(start_paused = true)]
 async fn a_former_path_that_had_other_content_before_pruned_versions_is_named() {
-    let mut home = with_secret(1).await;
+    let mut home = household(1).await;
+    home.save(NAS, "docs", "first").await;
+    home.put(NAS, "docs/passport", SECRET).await;
     home.put(NAS, "docs/passport", "a newer scan").await;
     for number in 0..12 {
         home.put(NAS, &format!("docs/{number}"), "a letter").await;

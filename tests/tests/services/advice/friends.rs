@@ -380,7 +380,7 @@ fn an_erasure_is_repeated_after_the_friend_has_rewound_it() {
         add_random(&owner, "film", 1, MIB).await;
         back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "").await;
         let before = rfc3339_in(Duration::ZERO);
-        pass_days(date, 1).await;
+        sleep(MOMENT).await;
         erase_film(&owner).await;
         run(&mut keeper, NAS, &format!("friend rewind neighbours {before}")).await;
         back_up(&mut owner, &offer(&mut keeper, "").await, "").await;
