@@ -29,6 +29,7 @@ use p2p_protocol::{
     chunker::ChunkerKind,
     manifest::ChunkListing,
     replication,
+    site::{ComputerId, Location},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{sync::watch, time::sleep};
@@ -190,6 +191,24 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
         parent: Default::default(),
     };
     node.publisher.publish(draft).await.expect("it is published")
+}
+
+/// After a restart, an offline member is known only from the earlier run, and its location from its status report.
+#[tokio::test(start_paused = true)]
+async fn copies_are_recreated_although_the_location_of_an_offline_peer_arrives_late() {
+    let mut net = RetentionCluster::start(1, 4, 3, |settings| settings.repair_delay = MINUTE).await;
+    let (_, hashes) = net.add(0, 40).await;
+    let offline = keypair(99).public().to_peer_id();
+    let location = Location { site: None, computer: Some(ComputerId::of(&[b"a laptop"])) };
+    for node in net.nodes.values() {
+        node.locate.restore_peers([(offline, Duration::ZERO)]);
+    }
+    net.kill(3);
+    sleep(MINUTE / 2).await;
+    for node in net.nodes.values() {
+        node.locate.set_reported_locations([(offline, location)].into());
+    }
+    eventually("each survivor has every chunk", 30 * MINUTE, || net.misplaced(&hashes, &net.order[..3]) == 0).await;
 }
 
 /// Even an explicit `gc` must wait for the offline peer. The wait ends after seven grace periods.

@@ -186,7 +186,9 @@ impl<'a> RepairDriver<'a> {
             match (before.map(|(connected, _)| connected), connected) {
                 (Some(true), false) => self.pending.push_back(RepairInput::Left(*peer, now())),
                 (None, false) => self.pending.push_back(RepairInput::Remembered(*peer)),
-                _ => self.pending.push_back(RepairInput::Seen(*peer)),
+                // A status report can change the location of a peer that is offline.
+                (Some(false), false) => {}
+                (_, true) => self.pending.push_back(RepairInput::Seen(*peer)),
             }
             self.pending.push_back(RepairInput::Flags(*peer, *flags));
         }
