@@ -159,7 +159,14 @@ fn response_body(
 ) -> impl Stream<Item = io::Result<Bytes>> {
     let end = stream::once(complete)
         .filter_map(|complete| ready((!complete).then(|| Err(io::Error::other("the node is stopping")))));
-    stream::poll_fn(move |context| pieces.poll_recv(context)).chain(end)
+    stream::poll_fn(move |context| pieces.poll_recv(context)).chain(end).then(async |piece| {
+        // hyper discards its write buffer when a body fails, and flushes it only while the body is pending. Without
+        // this pause, the client may miss the status and the line that explains the error.
+        if piece.is_err() {
+            tokio::task::yield_now().await;
+        }
+        piece
+    })
 }
 
 async fn pump<T: ResponseItem>(mut items: ResponseStream<T>, pieces: &mpsc::Sender<io::Result<Bytes>>) {
@@ -208,6 +215,15 @@ pub fn error_response(error: &Error) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn body_pauses_before_an_error() {
+        let (pieces, receiver) = mpsc::channel(1);
+        pieces.send(Err(io::Error::other("a chunk is lost"))).await.expect("the receiver is open");
+        let mut body = response_body(receiver, ready(true)).boxed();
+        assert!(futures::poll!(body.next()).is_pending());
+        assert!(body.next().await.is_some_and(|piece| piece.is_err()));
+    }
 
     #[tokio::test]
     async fn body_cut_short_by_a_stop_ends_with_an_error() {
