@@ -348,10 +348,11 @@ thumbnails() {
     for tool in ffmpeg heif-convert heif-enc curl; do
         command -v "$tool" >/dev/null || { echo "skipped: thumbnails need $tool" && return; }
     done
-    # Copying the host's programs and their libraries saves installing 400 MB.
+    # Copying the host's programs and their libraries saves installing 400 MB. Debian's own libraries are
+    # preferred, because the container's loader does not search the directories that the host has added.
     for tool in "$(command -v ffmpeg)" "$(command -v heif-convert)" /usr/lib/*/libheif/plugins/*.so; do
         [[ -e $tool ]] || continue
-        for file in "$tool" $(ldd "$tool" | grep -o '/[^ ]*'); do
+        for file in "$tool" $(LD_LIBRARY_PATH=/lib/$HOSTTYPE-linux-gnu ldd "$tool" | grep -o '/[^ ]*'); do
             [[ -e $root$file ]] || install -D "$file" "$root$file"
         done
     done
