@@ -130,7 +130,7 @@ fn describe(report: &EraseReport) -> Vec<String> {
         (&report.same_content, "These current files have the same content, and stay"),
         (
             &report.related,
-            "These may hold a copy, perhaps only in their history, and stay. Erasing one also deletes its current file",
+            "Not erased, but may hold a copy, perhaps only in history (erasing one deletes its current file too)",
         ),
         (&report.other_links, "These links serve those files"),
         (&report.revoked_links, "These links to it are revoked"),

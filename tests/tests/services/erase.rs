@@ -240,6 +240,25 @@ async fn copies_that_only_other_histories_or_other_names_have_are_named_and_stay
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_copy_under_another_key_is_named() {
+    let mut home = household(1).await;
+    let folders = [("plain", ""), ("sealed", "--encrypt"), ("vault", "--encrypt")];
+    for (name, option) in folders {
+        home.write(NAS, &format!("{name}/passport"), SECRET);
+        home.write(NAS, &format!("{name}/same size"), &SECRET.to_uppercase());
+        run(&mut home, NAS, &format!("add ~/{name} --name {name} {option}")).await;
+    }
+    let all = folders.map(|(name, _)| format!("{name}/passport"));
+    for path in &all {
+        let request = serde_json::json!({ "reference": path });
+        let mut named = home.on(NAS).command::<ErasePreviewRequest>(request).await.unwrap().remove(0).related;
+        named.push(path.clone());
+        named.sort();
+        assert_eq!(named, all);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_former_path_that_had_other_content_before_pruned_versions_is_named() {
     let mut home = household(1).await;
     home.save(NAS, "docs", "first").await;

@@ -58,7 +58,7 @@ function describe({ paths: [path = 'the file', ...formerPaths], versions, curren
     ...plan.requests.map((request) => h('p', {}, `This was requested on ${peerNames([request.begun_by])}.`)),
     listing('Its former paths and conflict copies are erased too', formerPaths),
     listing('These current files have the same content, and stay', plan.same_content),
-    listing('These may hold a copy, perhaps only in their history, and stay. Erasing one also deletes its current file',
+    listing('Not erased, but may hold a copy, perhaps only in history (erasing one deletes its current file too)',
       plan.related),
     plan.searched_all ? null : h('p', {}, 'Not all folders could be searched for files with the same content.'),
     plan.revoked_links.length ? h('p', {}, 'Its share links are revoked.') : null,

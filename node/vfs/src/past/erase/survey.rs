@@ -2,20 +2,22 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::trash_tree_name};
 use p2p_node_content::scanner::edited_files;
 use p2p_protocol::{
+    Cid,
     catalogue::Publication,
     dag::ChildLink,
+    seal::ContentKey,
     two_way::{ContentId, copy_name::may_be_shortened_from},
 };
 use tokio::task::coop::consume_budget;
 
-use super::{find::TaintedVersion, paths::uncopied_name, trace::entries_below};
+use super::{EntryMark, find::TaintedVersion, paths::uncopied_name, trace::entries_below};
 use crate::{
     Fs, Past, Result,
     past::{CONCURRENT_VERSIONS, moves::CONCURRENT_READS, usage::ChunkTally},
@@ -28,6 +30,9 @@ const MAX_EXAMINED: usize = 100_000;
 
 /// An upper bound on what a root adds to the bytes of a file of one chunk, for its framing, mode, time and encryption.
 const MAX_ROOT_OVERHEAD: u64 = 256;
+
+/// Maximum number of erased files of one size with which a file under another key is compared.
+const MAX_COMPARED: usize = 8;
 
 /// What else has the content of the erased files.
 #[derive(Clone, Default, Debug)]
@@ -43,13 +48,29 @@ pub struct ContentSurvey {
     pub is_incomplete: bool,
 }
 
+struct ErasedFile {
+    nodes: DraftNodes<FetchJob>,
+    key: Option<ContentKey>,
+    root: Cid,
+}
+
+/// What an entry has to do with the erased files.
+enum Resemblance<'a> {
+    /// It is a file with the content of one of them.
+    Twin,
+    /// It is a file under another key that has the size and the start of one of them, or could not be compared.
+    Likely,
+    /// It is another file, or a directory with these entries.
+    Other(Vec<SearchedEntry<'a>>),
+}
+
 /// What the survey looks for.
 #[derive(Default)]
 struct ErasedFiles {
     /// The contents of the files that are not empty.
     ids: HashSet<ContentId>,
-    /// The sizes of those files.
-    sizes: BTreeSet<u64>,
+    /// Those files by their size.
+    sizes: BTreeMap<u64, Vec<ErasedFile>>,
     /// The paths of the erased entries, by their folder.
     paths: HashMap<String, BTreeSet<TreePath>>,
 }
@@ -57,7 +78,7 @@ struct ErasedFiles {
 impl ErasedFiles {
     /// Returns whether the entry is large enough to be, or to contain, one of the files.
     fn may_be_in(&self, link: &ChildLink) -> bool {
-        self.sizes.first().is_some_and(|smallest| link.tsize >= *smallest)
+        self.sizes.keys().next().is_some_and(|smallest| link.tsize >= *smallest)
     }
 
     /// Returns whether `path` in `folder` is named like an editor's copy of an erased file, or like a conflict copy
@@ -110,7 +131,7 @@ struct SearchedEntry<'a> {
     link: ChildLink,
 }
 
-impl SearchedEntry<'_> {
+impl<'a> SearchedEntry<'a> {
     fn path(&self) -> &[String] {
         self.place.get(usize::from(self.tree.is_trash())..).unwrap_or_default()
     }
@@ -127,20 +148,40 @@ impl SearchedEntry<'_> {
         Ok(!self.place.is_empty() && root.is_some_and(|root| u64::from(root.length) == self.link.tsize))
     }
 
-    /// Returns whether the entry has the content of one of the `files`, and the entries inside it.
-    async fn examine(&self, fs: &Fs, files: &ErasedFiles) -> Result<(bool, Vec<Self>)> {
+    /// Returns whether this file may have the content of one of the `files` of its size that have another key. Ids
+    /// depend on the key, so the starts are compared, as in a backup.
+    async fn starts_like(&self, files: &[ErasedFile]) -> Result<bool> {
+        let key = self.tree.tree.content_key();
+        let others = Vec::from_iter(files.iter().filter(|file| file.key != key));
+        if others.is_empty() || others.len() > MAX_COMPARED {
+            return Ok(!others.is_empty());
+        }
+        let start = self.tree.nodes.start_of(self.link.cid, EntryMark::START_BYTES).await?;
+        for file in others {
+            if file.nodes.start_of(file.root, EntryMark::START_BYTES).await? == start {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn examine(&self, fs: &Fs, files: &ErasedFiles) -> Result<Resemblance<'a>> {
         consume_budget().await;
         let tsize = self.link.tsize;
         let has_size = files.sizes.range(tsize.saturating_sub(MAX_ROOT_OVERHEAD)..=tsize).next().is_some();
         if !has_size && self.is_one_chunk(fs)? {
-            return Ok((false, Vec::new()));
+            return Ok(Resemblance::Other(Vec::new()));
         }
         if let DescribedLink::Entry(file) = describe_root(&self.tree.nodes, self.link).await? {
-            return Ok((files.ids.contains(&file.id), Vec::new()));
+            return Ok(match files.sizes.get(&file.size) {
+                _ if files.ids.contains(&file.id) => Resemblance::Twin,
+                Some(alike) if self.starts_like(alike).await? => Resemblance::Likely,
+                _ => Resemblance::Other(Vec::new()),
+            });
         }
         let inside = self.tree.nodes.entries(self.link.cid).await?.into_iter().flatten();
         let child = |(name, link)| Self { tree: self.tree, place: [&self.place[..], &[name]].concat(), link };
-        Ok((false, inside.map(child).collect()))
+        Ok(Resemblance::Other(inside.map(child).collect()))
     }
 }
 
@@ -175,8 +216,9 @@ impl TwinSearch<'_> {
             let mut outcomes = stream::iter(reads).buffered(CONCURRENT_READS).zip(stream::iter(&examined));
             while let Some((outcome, entry)) = outcomes.next().await {
                 match outcome {
-                    Ok((true, _)) => twins.push(entry.clone()),
-                    Ok((false, inside)) => level.extend(self.worth_examining(inside)),
+                    Ok(Resemblance::Twin) => twins.push(entry.clone()),
+                    Ok(Resemblance::Likely) => self.survey.related.extend([entry.reference()]),
+                    Ok(Resemblance::Other(inside)) => level.extend(self.worth_examining(inside)),
                     Err(_) => self.survey.is_incomplete = true,
                 }
             }
@@ -221,7 +263,8 @@ impl Past<'_> {
         let mut seen = HashSet::new();
         let mut erased = Vec::new();
         for version in tainted {
-            let nodes = self.fs.nodes(&self.fs.open_version(version.kept.clone())?);
+            let tree = self.fs.open_version(version.kept.clone())?;
+            let nodes = self.fs.nodes(&tree);
             files
                 .paths
                 .entry(version.name.clone())
@@ -233,9 +276,10 @@ impl Past<'_> {
                 for (_, link) in below.unwrap_or_default().into_iter().filter(|(_, link)| seen.insert(link.cid)) {
                     if let Ok(DescribedLink::Entry(file)) = describe_root(&nodes, link).await
                         && file.size > 0
+                        && files.ids.insert(file.id)
                     {
-                        files.ids.insert(file.id);
-                        files.sizes.insert(file.size);
+                        let found = ErasedFile { nodes: nodes.clone(), key: tree.content_key(), root: link.cid };
+                        files.sizes.entry(file.size).or_default().push(found);
                     }
                 }
             }
