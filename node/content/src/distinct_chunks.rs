@@ -11,6 +11,7 @@ use std::{
     collections::BinaryHeap,
     fs::File,
     io,
+    ops::Range,
     path::{Path, PathBuf},
 };
 
@@ -40,8 +41,10 @@ const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
 /// Total read-ahead of the merge across all runs, in bytes. It does not exceed the size of the sort buffer.
 const MERGE_BYTES: usize = 4 << 20;
 
-/// Records per read when appending a spilled set.
+/// Records per read when a run is read in sequence.
 const READ_RECORDS: usize = 1024;
+/// The number of records that are read in sequence in the time of one binary search on disk.
+const RECORDS_PER_SEARCH: u64 = 256;
 
 type SortRecord = [u8; RECORD_BYTES];
 
@@ -71,6 +74,12 @@ fn sort_and_sum(records: &mut Vec<SortRecord>) {
     records.retain(|record| uses_of(record) != 0);
 }
 
+/// Returns those of the sorted `records` that have `key`.
+fn with_key<'a>(records: &'a [SortRecord], key: &'a Key) -> impl Iterator<Item = &'a SortRecord> {
+    let first = records.partition_point(|record| record[..KEY_BYTES] < key.0[..]);
+    records[first..].iter().take_while(|record| record.starts_with(&key.0))
+}
+
 /// A set of chunks that spills to disk. Spilling blocks, so keep it off async tasks.
 #[derive(Debug)]
 pub struct DistinctChunks {
@@ -88,26 +97,42 @@ struct SpillFile {
 }
 
 impl SpillFile {
-    /// Appends the records with `key` to `found`, by a binary search in each run.
-    fn find(&self, key: &Key, found: &mut Vec<SortRecord>) -> io::Result<()> {
+    /// Returns the records that have one of the sorted `keys`.
+    fn find(&self, keys: &[Key]) -> io::Result<Vec<SortRecord>> {
+        let mut found = Vec::new();
+        let mut start = 0;
+        for &end in &self.ends {
+            if (end - start) / RECORDS_PER_SEARCH > keys.len() as u64 {
+                keys.iter().try_for_each(|key| self.search(start..end, key, &mut found))?;
+            } else {
+                let mut run = RunReader::new(start..end, READ_RECORDS);
+                while let Some(record) = run.pop(&self.file)? {
+                    if keys.binary_search_by(|key| key.0[..].cmp(&record[..KEY_BYTES])).is_ok() {
+                        found.push(record);
+                    }
+                }
+            }
+            start = end;
+        }
+        Ok(found)
+    }
+
+    /// Appends the records of `run` with `key` to `found`, by a binary search.
+    fn search(&self, run: Range<u64>, key: &Key, found: &mut Vec<SortRecord>) -> io::Result<()> {
         let read = |at: u64| {
             let mut record = [0; RECORD_BYTES];
             self.file.read_exact_at(&mut record, at * RECORD_BYTES as u64).map(|()| record)
         };
-        let mut low = 0;
-        for &end in &self.ends {
-            let mut high = end;
-            while low < high {
-                let middle = u64::midpoint(low, high);
-                if read(middle)?[..KEY_BYTES] < key.0[..] { low = middle + 1 } else { high = middle }
+        let Range { start: mut low, end: mut high } = run;
+        while low < high {
+            let middle = u64::midpoint(low, high);
+            if read(middle)?[..KEY_BYTES] < key.0[..] { low = middle + 1 } else { high = middle }
+        }
+        for at in low..run.end {
+            match read(at)? {
+                record if record.starts_with(&key.0) => found.push(record),
+                _ => break,
             }
-            for at in low..end {
-                match read(at)? {
-                    record if record.starts_with(&key.0) => found.push(record),
-                    _ => break,
-                }
-            }
-            low = end;
         }
         Ok(())
     }
@@ -157,7 +182,7 @@ impl DistinctChunks {
     pub fn append(&mut self, other: Self) -> io::Result<()> {
         if let Some(SpillFile { file, ends }) = other.spilled {
             let end = ends.last().copied().unwrap_or(0);
-            let mut all = RunReader { next: 0, end, ahead: READ_RECORDS, buffer: Vec::new(), at: 0 };
+            let mut all = RunReader::new(0..end, READ_RECORDS);
             while let Some(record) = all.pop(&file)? {
                 self.push_record(record)?;
             }
@@ -212,17 +237,16 @@ impl DistinctChunks {
         (self.spilled.is_none() && self.buffer.len() <= limit).then(|| keys.collect())
     }
 
-    /// Returns what [`sorted`](Self::sorted) would list for each key.
-    pub fn look_up(&mut self, keys: Vec<Key>) -> io::Result<Vec<(Key, Option<ChunkRef>)>> {
+    /// Returns what [`sorted`](Self::sorted) would list for each distinct key, in key order.
+    pub fn look_up(&mut self, mut keys: Vec<Key>) -> io::Result<Vec<(Key, Option<ChunkRef>)>> {
+        keys.sort_unstable_by_key(|key| key.0);
+        keys.dedup();
         sort_and_sum(&mut self.buffer);
-        let look_up = |key: Key| {
-            let rest = &self.buffer[self.buffer.partition_point(|record| record[..KEY_BYTES] < key.0[..])..];
-            let mut found = rest.iter().take_while(|record| record.starts_with(&key.0)).copied().collect();
-            self.spilled.iter().try_for_each(|spilled| spilled.find(&key, &mut found))?;
-            sort_and_sum(&mut found);
-            Ok((key, found.iter().find(|record| uses_of(record) > 0).map(decode_record)))
-        };
-        keys.into_iter().map(look_up).collect()
+        let mut found = self.spilled.as_ref().map(|spilled| spilled.find(&keys)).transpose()?.unwrap_or_default();
+        found.extend(keys.iter().flat_map(|key| with_key(&self.buffer, key)));
+        sort_and_sum(&mut found);
+        let listed = |key: &Key| with_key(&found, key).find(|record| uses_of(record) > 0).map(decode_record);
+        Ok(keys.iter().map(|key| (*key, listed(key))).collect())
     }
 
     /// Returns whether updates have left far more runs on disk than a set with `chunks` chunks needs.
@@ -382,7 +406,7 @@ impl RunMerger {
         let mut merge = Self { file, runs: Vec::with_capacity(ends.len()), heads: BinaryHeap::new() };
         let mut start = 0;
         for (index, end) in ends.into_iter().enumerate() {
-            merge.runs.push(RunReader { next: start, end, ahead, buffer: Vec::new(), at: 0 });
+            merge.runs.push(RunReader::new(start..end, ahead));
             start = end;
             merge.advance_run(index)?;
         }
@@ -419,6 +443,10 @@ struct RunReader {
 }
 
 impl RunReader {
+    fn new(run: Range<u64>, ahead: usize) -> Self {
+        Self { next: run.start, end: run.end, ahead, buffer: Vec::new(), at: 0 }
+    }
+
     fn pop(&mut self, file: &File) -> io::Result<Option<SortRecord>> {
         if self.at == self.buffer.len() {
             let records = usize::try_from(self.end - self.next).unwrap_or(usize::MAX).min(self.ahead);
@@ -481,6 +509,22 @@ mod tests {
             let taken = all(distinct.sorted().expect("it can be read"));
             prop_assert!(taken.iter().eq(set.values()));
         }
+    }
+
+    #[test]
+    fn looks_up_few_keys_and_many_alike() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let mut distinct = DistinctChunks::with_run(directory.path(), 2000);
+        (0..5000).try_for_each(|number| distinct.push(&cid(number), number))?;
+        (0..5000).step_by(2).try_for_each(|number| distinct.add_uses(&cid(number), number, -1))?;
+        for numbers in [0..3, 4998..5001, 0..5001] {
+            let entry = |number| ChunkRef { cid: cid(number), length: number };
+            let listed = |number| (entry(number).key(), (number % 2 == 1).then(|| entry(number)));
+            let expected = BTreeMap::from_iter(numbers.map(listed));
+            let found = distinct.look_up(expected.keys().rev().copied().collect())?;
+            assert_eq!(found, Vec::from_iter(expected));
+        }
+        Ok(())
     }
 
     #[test]
