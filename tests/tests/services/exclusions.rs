@@ -66,6 +66,31 @@ async fn parent_respects_the_synced_folders_inside_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn parent_withholds_what_an_inner_folder_withholds() {
+    let home = Household::found(1).await;
+    home.sh(NAS, "put old/.stignore secret; put old/secret 1; put old/text 2; put secret 3");
+    home.sh(NAS, "put lost/sub/.p2pignore secret; put lost/sub/secret 4; put lost/secret 5");
+    sync(&home, "docs/old", json!({}), false).await;
+    sync(&home, "docs/lost", json!({}), false).await;
+    home.sh(NAS, "rm lost/sub/.p2pignore");
+    sync(&home, "docs/lost", json!({}), false).await;
+    let stop = json!({ "path": home.machines.home(NAS, "docs/old") });
+    home.on(NAS).command::<SyncStopRequest>(stop).await.unwrap();
+
+    home.add(NAS, "docs", json!({ "name": "plain" })).await;
+    sync(&home, "docs", json!({}), false).await;
+    for name in ["plain", "docs"] {
+        assert_eq!(files(&home, NAS, name).await, "lost/secret old/.stignore old/text secret", "{name}");
+    }
+    sync(&home, "docs/lost", json!({}), true).await;
+    home.add(NAS, "docs", json!({ "name": "plain", "exclude": [""] })).await;
+    assert_eq!(
+        files(&home, NAS, "plain").await,
+        "lost/secret lost/sub/secret old/.stignore old/secret old/text secret"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn empty_pattern_forgets_only_the_inner_folders_that_were_stopped_before() {
     let home = Household::found(1).await;
     home.sh(NAS, "put text 1");

@@ -16,7 +16,7 @@ use p2p_node_platform::FileStatus;
 use p2p_node_util::{lock, plain_text::composed};
 
 pub use self::{inner::InnerFolder, reading::PatternEdit};
-use self::{reading::ReadPatternFiles, stashes::StashSearch};
+use self::{inner::InnerPatterns, reading::ReadPatternFiles, stashes::StashSearch};
 use super::{
     HoldCause, PATTERN_FILE, PatternList, database_of,
     editors::edited_files,
@@ -54,8 +54,9 @@ struct FilterRules {
     repeated: Option<PatternList>,
     /// The numbers of the configured patterns that have not matched anything so far.
     unmatched: BTreeSet<usize>,
-    /// The synced folders inside this one, with their patterns.
-    inner: Vec<(InnerFolder, PatternList)>,
+    /// The synced folders inside this one.
+    inner: Vec<InnerFolder>,
+    inner_patterns: Vec<InnerPatterns>,
     /// The rules of each directory, keyed by depth and then by path, so that a deep entry needs lookups only at depths
     /// that have rules.
     directories: BTreeMap<usize, HashMap<Vec<String>, DirectoryRules>>,
@@ -179,11 +180,11 @@ impl FilterRules {
             list.verdict(&path[depth..], query.is_directory, &counts)
         };
         if min_depth.is_none() {
-            let hides = |(folder, list): &(InnerFolder, PatternList)| {
-                let is_inside = query.directory.starts_with(&folder.path);
-                is_inside && ask(list, folder.path.len()) == Some(true) || folder.is_left_out && folder.path == path
+            let is_left_out = |folder: &InnerFolder| folder.is_left_out && folder.path == path;
+            let hides = |InnerPatterns { directory, list }: &InnerPatterns| {
+                query.directory.starts_with(directory) && ask(list, directory.len()) == Some(true)
             };
-            if self.inner.iter().any(hides) {
+            if self.inner.iter().any(is_left_out) || self.inner_patterns.iter().any(hides) {
                 return Some(true);
             }
             let repeated = self.repeated.as_ref().filter(|_| query.last_hold < Some(HoldCause::Omitted));

@@ -149,6 +149,23 @@ impl PatternMemory {
         self
     }
 
+    /// Returns the part of the memory that excludes files although the folder's pattern files do not: the held patterns
+    /// and `.stignore`.
+    #[must_use]
+    pub fn holds_only(mut self) -> Self {
+        self.directories.retain(|_, directory| directory.missed.is_none() && !directory.held.is_empty());
+        Self { stashes: Vec::new(), ..self }
+    }
+
+    /// Returns the held patterns, each with the path of its directory.
+    pub(super) fn holds(&self) -> impl Iterator<Item = (&[String], &HeldPatterns)> {
+        self.directories.values().flat_map(|directory| directory.held.iter().map(|held| (&directory.path[..], held)))
+    }
+
+    pub(super) fn syncthing(&self) -> Option<&str> {
+        self.syncthing.as_deref()
+    }
+
     /// Returns whether there is nothing to remember.
     pub fn is_empty(&self) -> bool {
         self.directories.is_empty() && self.syncthing.is_none() && self.stashes.is_empty()
@@ -216,7 +233,7 @@ impl ActiveMemory {
     }
 
     pub(super) fn syncthing(&self) -> Option<&str> {
-        self.memory.syncthing.as_deref()
+        self.memory.syncthing()
     }
 
     /// Records a scanned directory, and returns the patterns that are held for it.

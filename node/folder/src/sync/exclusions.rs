@@ -1,48 +1,65 @@
 //! Decides which exclusions a folder has beyond those of its last command: earlier patterns that the command omitted,
 //! the patterns of its stored versions, and those of the synced folders inside it.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_content::scanner::{FolderFilter, InnerFolder, with_held_patterns};
+use p2p_node_content::scanner::{FolderFilter, InnerFolder, PatternMemory, with_held_patterns};
 use p2p_node_platform::canonicalize;
 use p2p_node_util::{boxed, lock};
+use p2p_node_vfs::SyncedSource;
 use p2p_protocol::catalogue::Timeline;
 
 use super::{
     EarlierPatterns, FolderCondition, FolderSyncError, HoldCause, Result, SyncCommand, SyncDecision, SyncDeps,
-    SyncOptions, SyncService, known,
+    SyncOptions, SyncService, known, memory_file::PatternMemoryFile,
 };
+
+/// What a running or stopped folder keeps from being sent.
+struct FolderExclusions {
+    patterns: Vec<String>,
+    memory: PatternMemoryFile,
+    encrypts: bool,
+    is_stopped: bool,
+}
 
 impl SyncDeps {
     /// Returns the synced folders at or below `top` that restrict what a version of `top` may contain. Those
     /// that were stopped by the time `forgot_at` do not count. Blocks.
     fn inner_folders(&self, top: &Path, is_encrypted: bool, forgot_at: Option<u64>) -> Result<Vec<InnerFolder>> {
-        let mut known = std::collections::BTreeMap::new();
-        for (path, options) in known::stopped_after(self, forgot_at)? {
-            known.insert(path, (options.exclude, options.encrypt, true));
+        let mut known = BTreeMap::new();
+        for (path, options, memory) in known::stopped_after(self, forgot_at)? {
+            let SyncOptions { exclude: patterns, encrypt: encrypts, .. } = options;
+            known.insert(path, FolderExclusions { patterns, memory, encrypts, is_stopped: true });
         }
-        for source in self.fs.synced_sources() {
-            known.insert(source.path, (source.exclude, source.is_encrypted, false));
+        for SyncedSource { path, exclude: patterns, is_encrypted: encrypts, .. } in self.fs.synced_sources() {
+            let memory = PatternMemoryFile::at(self, &path);
+            known.insert(path, FolderExclusions { patterns, memory, encrypts, is_stopped: false });
         }
         let mut inner = Vec::new();
-        for (path, (mut patterns, encrypts, is_stopped)) in known {
+        for (place, FolderExclusions { mut patterns, memory, encrypts, is_stopped }) in known {
             patterns.retain(|pattern| !pattern.is_empty());
-            let Some(path) = (encrypts || !patterns.is_empty()).then(|| names_below(top, &path)).flatten() else {
-                continue;
-            };
+            let held = memory.load().map(|memory| memory.unwrap_or_default().holds_only());
+            let may_exclude = !patterns.is_empty() || !held.as_ref().is_ok_and(PatternMemory::is_empty);
+            // The disk of a folder that restricts nothing is not touched, because it may be asleep or hung.
+            let Some(path) = (encrypts || may_exclude).then(|| names_below(top, &place)).flatten() else { continue };
             let is_left_out = encrypts && !is_encrypted && !path.is_empty();
-            if is_left_out || !patterns.is_empty() {
-                inner.push(InnerFolder { path, patterns, is_left_out, is_stopped });
+            if is_left_out || may_exclude {
+                let held = held.map_err(|why| io::Error::other(format!("{}: {why}", place.display())))?;
+                inner.push(InnerFolder { path, patterns, held, is_left_out, is_stopped });
             }
         }
         Ok(inner)
     }
 
     /// Gives `filter` all configured exclusions of the synced folder at `top`. Blocks.
-    pub(super) fn configure(&self, filter: &FolderFilter, options: &SyncOptions, top: &Path) -> std::io::Result<()> {
+    pub(super) fn configure(&self, filter: &FolderFilter, options: &SyncOptions, top: &Path) -> io::Result<()> {
         let inner = self.inner_folders(top, options.encrypt, options.forgot_at);
-        let mut inner = inner.map_err(std::io::Error::other)?;
+        let mut inner = inner.map_err(io::Error::other)?;
         inner.retain(|folder| !folder.path.is_empty());
         filter.set_inner(&inner, top);
         filter.set_given(&options.exclude, top);

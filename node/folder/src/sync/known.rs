@@ -115,12 +115,17 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     Ok(RecalledOptions { matches, held, has_new_copy_count })
 }
 
-/// Returns the paths and options of the folders that had a name and were stopped after `time`, if one is given, in the
-/// order in which each path was stopped.
-pub(super) fn stopped_after(deps: &SyncDeps, time: Option<u64>) -> Result<Vec<(PathBuf, SyncOptions)>> {
+/// Returns the paths, options and held patterns of the folders that had a name and were stopped after `time`, if one is
+/// given, in the order in which each path was stopped.
+pub(super) fn stopped_after(
+    deps: &SyncDeps,
+    time: Option<u64>,
+) -> Result<Vec<(PathBuf, SyncOptions, PatternMemoryFile)>> {
     let is_later = |folder: &KnownFolder| time.is_none() || folder.stopped_at > time;
     let folders = list_stopped(deps)?.into_iter().filter(|folder| !folder.name.is_empty() && is_later(folder));
-    Ok(folders.map(|folder| (folder.path(), folder.setup.options)).collect())
+    Ok(folders
+        .map(|folder| (folder.path(), folder.setup.options, PatternMemoryFile::named(deps, &folder.held)))
+        .collect())
 }
 
 fn list_stopped(deps: &SyncDeps) -> Result<Vec<KnownFolder>> {

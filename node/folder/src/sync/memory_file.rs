@@ -35,7 +35,12 @@ impl PatternMemoryFile {
 
     /// Returns the file of a folder that is being synced.
     pub(super) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
-        Self::named(deps, &short_hex(record.path().as_os_str().as_encoded_bytes()))
+        Self::at(deps, &record.path())
+    }
+
+    /// Returns the file of the folder that is being synced at `top`.
+    pub(super) fn at(deps: &SyncDeps, top: &Path) -> Self {
+        Self::named(deps, &short_hex(top.as_os_str().as_encoded_bytes()))
     }
 
     /// Loads the patterns. Fails if the file is damaged, because the folder could otherwise send files that must stay

@@ -13,7 +13,8 @@ use p2p_node_util::lock;
 
 use super::{DirectoryRules, FilterQuery, FilterRules, FolderFilter, OtherPatterns};
 use crate::scanner::{
-    DirectoryListing, EntryScanner, HoldCause, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE, WithheldPaths,
+    DirectoryListing, EntryScanner, HoldCause, InnerFolder, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE,
+    WithheldPaths,
     checkout::{may_be_put_back, pattern_file_identity},
     memory::{ActiveMemory, HeldPatterns, ListedDirectory, UNREADABLE_SYNCTHING},
     patterns::{slips::find_slips, syncthing},
@@ -300,7 +301,7 @@ impl FolderFilter {
         if all.next().is_some() {
             warnings.push(format!("more lines in {PATTERN_FILE} files may have mistakes"));
         }
-        warnings.extend(rules.inner.iter().map(|(folder, _)| folder.warning()));
+        warnings.extend(rules.inner.iter().map(InnerFolder::warning));
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
                 "{entry} is excluded, but git would stash or commit it into its repository, which is synced; add it \
