@@ -16,7 +16,7 @@ use crate::inspect::{MAX_PATH_BYTES, ReadError, ResolvedNode, dag_error, fetch_e
 const NODE_BYTES: u64 = 4096;
 const CONCURRENT_READS: usize = 64;
 /// Maximum number of entries whose modes are collected. A few nodes with repeated links can describe any number.
-const MAX_MODES: usize = 1 << 22;
+pub const MAX_MODES: usize = 1 << 22;
 
 /// The location of one entry's attributes in the attribute tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

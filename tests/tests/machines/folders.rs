@@ -18,6 +18,7 @@ pub fn trials() -> Vec<Trial> {
         trial_with("folders::owners_hard_links_and_attributes_come_back", &[], attributes::come_back),
         trial_with("folders::attributes_follow_edits_and_versions", &[], attributes::follow_edits),
         trial_with("folders::what_a_disk_cannot_hold_is_named_in_one_line", &[], attributes::on_exfat),
+        trial_with("folders::a_disk_without_modes_widens_no_stored_mode", &[], attributes::sync_from_exfat),
         trial_with("folders::patterns_leave_out_what_git_ignores", &["git"], patterns::as_git),
     ]
 }

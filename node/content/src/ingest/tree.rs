@@ -524,7 +524,7 @@ impl TreeReader {
         }
         // A symbolic link's own mode is not stored, because it has no effect and differs between systems.
         let has_mode = platform::HAS_MODES && status.kind != FileKind::Symlink;
-        let mode = self.inherited_mode(name).unwrap_or(status.mode);
+        let mode = self.inherited_mode(name, status).unwrap_or(status.mode);
         FileMetadata { mode: has_mode.then_some(mode), mtime: Some(status.modified) }
     }
 }

@@ -1,17 +1,25 @@
 //! Reads the modes and exclude patterns that a version's attribute tree records, and moves those modes into the nodes
 //! of content that leaves its attribute tree behind.
 
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationOptions};
-use p2p_node_content::attributes::AttributePlace;
+use p2p_node_content::{
+    attributes::{AttributePlace, MAX_MODES},
+    inspect::MAX_PATH_BYTES,
+};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    Cid,
+    Cid, Codec,
     catalogue::Publication,
-    dag::{ChildLink, notable_mode},
+    dag::{ChildLink, decode, notable_mode},
 };
 
 use super::{DraftNodes, EditableTree, TreeDraft, TreePath};
-use crate::{CopyWait, Fs, Result, View};
+use crate::{CopyWait, Fs, FsError, Result, View};
+
+const CONCURRENT_READS: usize = 64;
 
 /// Returns the root of a version's attribute tree. A two-way name has its state in that place.
 pub(crate) fn attribute_root(version: &Publication) -> Option<Cid> {
@@ -37,7 +45,7 @@ impl Fs {
         }
     }
 
-    /// Returns the private and executable modes of a version's root and of its attribute tree, sorted by path.
+    /// Returns the private and executable modes of a version, sorted by path.
     ///
     /// # Errors
     /// As [`stored_patterns`](Self::stored_patterns).
@@ -45,19 +53,56 @@ impl Fs {
     pub async fn stored_modes(&self, version: &Publication) -> Result<Vec<(TreePath, u32)>> {
         let tree = self.open_content(version.clone())?;
         let read = async {
-            let mut modes = recorded_modes(&self.nodes(&tree), attribute_root(version), &[]).await?;
+            let nodes = self.nodes(&tree);
+            let mut modes = BTreeMap::from_iter(recorded_modes(&nodes, attribute_root(version), &[]).await?);
+            // A mode at the root means that the attribute tree has them all.
+            if version.terms().policy.preserve && !modes.contains_key(&[][..]) {
+                modes.extend(self.modes_in_nodes(&nodes, tree.root()).await?);
+            }
             if let Some(root) = View::of(self, tree.clone()).lookup(&[]).await?
                 && let Some(mode) =
                     root.annotation.metadata.mode.and_then(|mode| notable_mode(mode, root.is_directory()))
             {
-                modes.retain(|(path, _)| !path.is_empty());
-                modes.insert(0, (Vec::new(), mode));
+                modes.insert(Vec::new(), mode);
             }
-            Ok(modes)
+            Ok(Vec::from_iter(modes))
         };
         // A version that records no modes must not keep an offline machine from adding the next one.
         let has_none = attribute_root(version).is_none() && !version.terms().policy.preserve;
         read.await.or_else(|why| if has_none || self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
+    }
+
+    /// Returns the private and executable modes in the nodes of the tree at `root`. Reads the root of every entry that
+    /// is not lost.
+    async fn modes_in_nodes(&self, nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<Vec<(TreePath, u32)>> {
+        let read = |cid: Cid| async move {
+            let chunk = nodes.read(cid).await?;
+            let node = nodes.valid(decode(&chunk))?;
+            let mode = node.metadata().mode.and_then(|mode| notable_mode(mode, node.is_directory()));
+            let entries = if node.is_directory() { nodes.entries(cid).await? } else { None };
+            Result::<_>::Ok((mode, entries.unwrap_or_default()))
+        };
+        let mut modes = Vec::new();
+        let mut count = 0;
+        let mut level = vec![(TreePath::new(), root)];
+        while !level.is_empty() {
+            let (paths, roots): (Vec<_>, Vec<_>) = level.drain(..).filter(|(_, cid)| cid.codec != Codec::Raw).unzip();
+            let mut outcomes = stream::iter(roots).map(read).buffered(CONCURRENT_READS).zip(stream::iter(paths));
+            while let Some((outcome, path)) = outcomes.next().await {
+                let (mode, entries) = match outcome {
+                    Err(why) if self.is_lost(&why) => continue,
+                    outcome => outcome?,
+                };
+                count += entries.len();
+                // A path has at least as many bytes as components.
+                if count > MAX_MODES || path.len() > MAX_PATH_BYTES {
+                    return Err(FsError::TooLarge(nodes.name.clone()));
+                }
+                level.extend(entries.into_iter().map(|(name, link)| ([&path[..], &[name]].concat(), link.cid)));
+                modes.extend(mode.map(|mode| (path, mode)));
+            }
+        }
+        Ok(modes)
     }
 
     /// Returns a link to the entry `link` at `path` of `tree` that has its recorded modes in its nodes, so that it

@@ -120,3 +120,23 @@ pub fn on_exfat() -> Result<(), String> {
     tree::assert_same(&home.path("docs"), &disk.external_path().join("docs"));
     Ok(())
 }
+
+pub fn sync_from_exfat() -> Result<(), String> {
+    let home =
+        super::home("mkdir -p docs/diary; cd docs; echo 1 >diary/day; echo 2 >key; chmod 700 diary; chmod 600 key");
+    let disk = SmallDisk::exfat(&home.path("image"))?;
+    let node = disk.visible_to(NODE.daemon().arguments(["--replicas", "1"])).start();
+    let copy = disk.path().join("docs");
+    node.run(["add", "--preserve", "--name", "docs", utf8(&home.path("docs"))]).ok();
+    node.run(["get", "docs", utf8(&copy)]).ok();
+    // The first version inherits the modes from the nodes, and the second from the attribute tree.
+    for round in ["first", "second"] {
+        fs::write(disk.external_path().join("docs/key"), round).expect("a writable disk");
+        node.run(["sync", "--replace", utf8(&copy)]).ok();
+        node.run(["get", "docs", utf8(&home.path(round))]).ok();
+        assert_eq!(fs::read_to_string(home.path(round).join("key")).expect("a readable file"), round);
+        let modes = tree::modes(&home.path(round));
+        assert_eq!(["diary", "key"].map(|path| modes[Path::new(path)].0), [0o700, 0o600], "{round}");
+    }
+    Ok(())
+}

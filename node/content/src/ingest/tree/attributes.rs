@@ -12,6 +12,11 @@ use super::{IngestBatch, TreeReader};
 use crate::scanner::PatternList;
 
 const SET_ID_BITS: u32 = 0o6000;
+/// The mode that is recorded for a root directory without a notable one, if the disk has no modes. Any mode at the root
+/// tells the next version that the attribute tree has all modes, so that it need not read every node.
+const ORDINARY_ROOT_MODE: u32 = 0o755;
+/// The bits that let the group and others read.
+const SHARED: u32 = 0o044;
 
 /// Returns the name under which the scan cache stores an entry's attributes. It cannot collide with a file name,
 /// which never contains a slash.
@@ -25,24 +30,28 @@ impl TreeReader {
         self.options.preserve && self.options.attributes
     }
 
-    /// Returns the mode that the previous version recorded for the entry `name`, if the disk has no modes.
-    pub(super) fn inherited_mode(&self, name: &str) -> Option<u32> {
+    /// Returns the notable mode that the entry `name` has in the previous version, if the disk has no modes.
+    pub(super) fn inherited_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
         self.options.inherited.modes.as_ref()?;
-        self.options.inherited.mode_of(&self.path(name))
+        notable_mode(self.options.inherited.mode_of(&self.path(name))?, status.kind == FileKind::Directory)
     }
 
     /// Returns the mode to record for the entry `name`. With `--preserve`, its node has the mode, but an inherited one
-    /// is recorded too, because the next version inherits from the attribute tree.
+    /// is recorded too for the next version, unless it is not private and the disk reports it anyway.
     fn recorded_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
         if !self.options.attributes || status.kind == FileKind::Symlink {
             return None;
         }
-        let mode = match &self.options.inherited.modes {
-            Some(_) => self.inherited_mode(name)?,
-            None if HAS_MODES && !self.options.preserve => status.mode,
-            None => return None,
-        };
-        notable_mode(mode, status.kind == FileKind::Directory)
+        let is_directory = status.kind == FileKind::Directory;
+        let own = notable_mode(status.mode, is_directory);
+        let inherited = self.inherited_mode(name, status);
+        match &self.options.inherited.modes {
+            None if HAS_MODES && !self.options.preserve => own,
+            None => None,
+            Some(_) if !self.options.preserve => inherited,
+            Some(_) if is_directory && self.frames.is_empty() => inherited.or(Some(ORDINARY_ROOT_MODE)),
+            Some(_) => inherited.filter(|mode| Some(*mode) != own || mode & SHARED != SHARED),
+        }
     }
 
     /// Returns the exclude patterns to store with the root, in a form that stays valid at another path.

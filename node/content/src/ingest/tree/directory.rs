@@ -125,6 +125,7 @@ impl TreeReader {
         let path: Vec<_> = self.path(name).into_iter().map(str::to_owned).collect();
         EntryScanner { path: &path, ..self.scanner(&directory) }.read_patterns(&listing, &self.place, Vec::new())?;
         let own_attributes = self.attributes_of(name, &status, Some(&directory))?;
+        let metadata = self.metadata(name, &status);
         if packing.is_some() {
             self.enter_repository(entry, name, batch);
         }
@@ -147,7 +148,7 @@ impl TreeReader {
             logged: logged.map(str::to_owned).collect(),
             entries: listing.into_reading_order().into_iter(),
             taken: HashSet::new(),
-            builder: DirectoryBuilder::with_profile(self.metadata(name, &status), self.profile.clone()),
+            builder: DirectoryBuilder::with_profile(metadata, self.profile.clone()),
             own_attributes,
             attributes: Vec::new(),
             packing,
