@@ -115,7 +115,7 @@ pub fn default_gateway() -> Option<Ipv4Addr> {
 /// Returns the default gateway.
 #[cfg(not(target_os = "linux"))]
 pub fn default_gateway() -> Option<Ipv4Addr> {
-    netdev::get_default_gateway().ok()?.ipv4.first().copied()
+    netdev::default_gateway().ok()?.ipv4.first().copied()
 }
 
 /// Parses Linux's routing table, and returns the default gateway with the lowest metric.

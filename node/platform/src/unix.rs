@@ -33,7 +33,7 @@ use rustix::{
 pub use self::{
     bulk_io::{evict_from_cache, preallocate, read_cached, start_writeback, write_vectored_at},
     dir::Dir,
-    handle::{FileHandle, SYNCS_TREES, sync_file, sync_file_in_batch},
+    handle::{AccessRules, FileHandle, SYNCS_TREES, sync_file, sync_file_in_batch},
     lease::has_writer,
     range_lock::{is_locked, is_write_locked, lock_for_reading, unlock_range},
     store_mount::{MOUNT_SUBTYPE, is_in_store_mount},

@@ -4,6 +4,7 @@
 // Unsafe code is needed because no maintained library opens, moves and lists entries relative to a directory handle.
 #![allow(unsafe_code)]
 
+mod access_rules;
 mod bulk_io;
 mod dir;
 mod handle;
@@ -31,6 +32,7 @@ use windows_sys::Win32::{
 };
 
 pub use self::{
+    access_rules::AccessRules,
     bulk_io::{PositionedIo, evict_from_cache, preallocate, read_cached, start_writeback, write_vectored_at},
     dir::Dir,
     handle::{FileHandle, SYNCS_TREES, has_writer, is_held_open, sync_file, sync_file_in_batch},

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, io, sync::Mutex};
 
-use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
+use p2p_node_platform::{self as platform, AccessRules, Dir, FileHandle, FileKind, FileStatus};
 use p2p_node_util::lock;
 use p2p_protocol::dag::{DagNode, EntryAttributes, FileMetadata};
 
@@ -76,6 +76,8 @@ pub(super) struct WantedState {
     attributes: Option<EntryAttributes>,
     /// Whether the attributes were copied from the entry being replaced, rather than taken from the version.
     is_carried_over: bool,
+    /// The access control list that the entry being replaced has on Windows.
+    rules: AccessRules,
     /// Whether the mode only limits that of an existing entry, because the version was stored without `--preserve`.
     is_limit: bool,
 }
@@ -133,6 +135,7 @@ impl WantedState {
     /// noted in `private`.
     pub(super) fn over(mut self, existing: &impl FileHandle, private: Option<&UnrestoredSet>) -> Self {
         let Ok(status) = existing.status() else { return self };
+        self.rules = AccessRules::of(existing).unwrap_or_default();
         match (self.metadata.mode, private) {
             (None, _) => self.metadata.mode = Some(status.mode & PERMISSIONS),
             (Some(limit), _) if self.is_limit => {
@@ -199,6 +202,7 @@ impl WantedState {
                 unrestored.note(what);
             }
         };
+        self.rules.apply(entry)?;
         let mut status = entry.status()?;
         let mut allowed = u32::MAX;
         if let Some(EntryAttributes { owner, extended, .. }) = &self.attributes {

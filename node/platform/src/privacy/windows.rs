@@ -213,8 +213,12 @@ pub fn umask() -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    pub(crate) fn open_to_all(path: &Path) -> io::Result<()> {
+        set_list(&open(path, READ_CONTROL | WRITE_DAC)?, &parse_descriptor("D:P(A;OICI;FA;;;WD)")?)
+    }
 
     #[test]
     fn loose_lists_are_found_and_tightened() -> io::Result<()> {
@@ -222,7 +226,7 @@ mod tests {
         let file = directory.path().join("secret");
         fs::write(&file, "text")?;
         for path in [directory.path(), &file] {
-            set_list(&open(path, READ_CONTROL | WRITE_DAC)?, &parse_descriptor("D:P(A;OICI;FA;;;WD)")?)?;
+            open_to_all(path)?;
             assert_eq!(mode(path)?, 0o644);
         }
         adopt_directory(directory.path())?;

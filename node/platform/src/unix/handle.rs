@@ -17,6 +17,27 @@ pub const SYNCS_TREES: bool = cfg!(target_os = "linux");
 /// The SELinux label, which is not stored: it depends on a file's location, and the system assigns one to every file.
 const SECURITY_LABEL: &[u8] = b"security.selinux";
 
+/// The access control list of an entry on Windows. Always empty here, where such a list is an extended attribute.
+#[derive(Clone, Default, Debug)]
+pub struct AccessRules(());
+
+impl AccessRules {
+    /// Returns the rules of `entry`.
+    pub fn of(_entry: &impl FileHandle) -> io::Result<Self> {
+        Ok(Self(()))
+    }
+
+    /// Returns whether new entries inherit the same rules from both directories.
+    pub fn passes_on_same(&self, _other: &Self) -> bool {
+        true
+    }
+
+    /// Gives `entry` these rules.
+    pub fn apply(&self, _entry: &impl FileHandle) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// An open file or directory.
 pub trait FileHandle: AsFd {
     /// Returns the status of the file or directory.

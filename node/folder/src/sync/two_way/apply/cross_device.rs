@@ -10,7 +10,7 @@
 use std::io::{self, ErrorKind};
 
 use p2p_node_content::scanner::companion_endings;
-use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
+use p2p_node_platform::{self as platform, AccessRules, Dir, FileHandle as _, FileKind};
 
 use super::former_access::FormerAccess;
 use crate::sync::two_way::disk::{
@@ -38,7 +38,8 @@ impl FolderDisk {
 
     /// Returns whether the `staged` entry can be moved into `directory`, rather than having to be created there.
     pub(crate) fn can_move_into(&self, directory: &Dir, staged: &str) -> io::Result<bool> {
-        Ok(Inheritance::of(directory)?.is_met_by(&self.private.status_of(staged)?))
+        let has_same_rules = AccessRules::of(directory)?.passes_on_same(&AccessRules::of(&self.private)?);
+        Ok(has_same_rules && Inheritance::of(directory)?.is_met_by(&self.private.status_of(staged)?))
     }
 
     /// Moves the `staged` entry of the private directory to `name` in `directory`, and fails if that is taken. `former`

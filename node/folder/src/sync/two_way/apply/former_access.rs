@@ -6,7 +6,7 @@
 
 use std::{fs::File, io};
 
-use p2p_node_platform::{self as platform, Dir, ExtendedAttributes, FileHandle as _, FileKind};
+use p2p_node_platform::{self as platform, AccessRules, Dir, ExtendedAttributes, FileHandle as _, FileKind};
 
 use crate::sync::two_way::{
     disk::metadata::{ACCESS_ACL, entries_beyond_mode, without_owning_group},
@@ -28,6 +28,7 @@ pub(crate) struct FormerAccess {
     owner: (u32, u32),
     attributes: ExtendedAttributes,
     withheld: u32,
+    rules: AccessRules,
 }
 
 impl FormerAccess {
@@ -37,10 +38,16 @@ impl FormerAccess {
         if status.kind != FileKind::File {
             return Ok(None);
         }
+        let file = directory.open_file(name)?;
         // Some FUSE drivers fail to list attributes, and have no ACLs either.
-        let mut attributes = directory.open_file(name)?.extended_attributes().unwrap_or_default();
+        let mut attributes = file.extended_attributes().unwrap_or_default();
         attributes.retain(|name, _| !NOT_KEPT.iter().any(|prefix| name.starts_with(prefix)));
-        Ok(Some(Self { owner: status.owner, attributes, withheld: withheld_bits(note) }))
+        Ok(Some(Self {
+            owner: status.owner,
+            attributes,
+            withheld: withheld_bits(note),
+            rules: AccessRules::of(&file)?,
+        }))
     }
 
     /// Applies the rules to the entry `name`, if it is a regular file. It keeps its mode, or gets a narrower one.
@@ -50,6 +57,9 @@ impl FormerAccess {
             return Ok(());
         }
         let file = directory.open_file(name)?;
+        if !platform::HAS_MODES {
+            return self.rules.apply(&file);
+        }
         let mut mode = status.mode & !self.withheld;
         let owner = (if platform::is_superuser() { self.owner.0 } else { status.owner.0 }, self.owner.1);
         if owner != status.owner {

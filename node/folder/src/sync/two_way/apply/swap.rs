@@ -64,7 +64,7 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
     let before = status_in(private, &staged)?;
     let (directory, old) = folder.check_replaceable(swap.directory, name, cursor)?;
     let former = match folder.inventory.file(swap.directory, name) {
-        Some(note) if swap.new.is_some() && folder.disk.abilities.keeps_modes => {
+        Some(note) if swap.new.is_some() && (folder.disk.abilities.keeps_modes || !platform::HAS_MODES) => {
             FormerAccess::of(&directory, name, note)?
         }
         _ => None,
