@@ -243,15 +243,22 @@ impl Transaction {
     /// # Errors
     /// Fails if the attributes of `source` are unavailable.
     pub async fn carry_attributes(&mut self, path: &[String], source: &EditableTree, from: &[String]) -> Result<()> {
-        if source.head.lineage.has_state || self.previous().is_some_and(|head| head.lineage.has_state) {
-            return Ok(());
-        }
-        if let Some(attributes) = View::of_attributes(&self.fs, source.clone())
-            && let Some(link) = attributes.link(&attribute_path(from)).await?
-        {
+        if let Some(link) = self.attributes_to_carry(source, from).await? {
             self.put_attributes(path, link);
         }
         Ok(())
+    }
+
+    /// Returns the link that [`carry_attributes`](Self::carry_attributes) would put.
+    ///
+    /// # Errors
+    /// Fails if the attributes of `source` are unavailable.
+    pub async fn attributes_to_carry(&self, source: &EditableTree, from: &[String]) -> Result<Option<ChildLink>> {
+        if source.head.lineage.has_state || self.previous().is_some_and(|head| head.lineage.has_state) {
+            return Ok(None);
+        }
+        let Some(attributes) = View::of_attributes(&self.fs, source.clone()) else { return Ok(None) };
+        attributes.link(&attribute_path(from)).await
     }
 
     /// Puts a staged file at `path`, in place of any file there.
@@ -349,7 +356,8 @@ impl Transaction {
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
         // Staged chunks are synced only by the commit, so a disk that fails before its end may have discarded them.
-        let (store, discards) = (self.fs.deps.store.clone(), self.discards);
+        let store = self.fs.deps.store.clone();
+        let discards = self.discards;
         store.check_discards(discards)?;
         let receipt = self.commit_within_limits(durability).await?;
         store.check_discards(discards)?;

@@ -13,6 +13,7 @@ use axum::{
 };
 use p2p_node::api::commands::{edit::MvRequest, release::ReleaseRequest, restore::RestoreRequest};
 use p2p_tests::nodes::mounted::Mounted;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use serde_json::{Value, json};
 
 use crate::{
@@ -205,4 +206,27 @@ async fn modes_change_no_cid_and_an_unchanged_add_makes_no_version() {
     assert_eq!(home.on(NAS).history("docs").await.unwrap().len(), 2);
     home.check_out(NAS, "docs").await;
     assert_eq!(home.sh(NAS, "stat -c %a key run inner"), "600\n700\n700");
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_to_another_folder_keeps_extended_attributes() {
+    const WAYS: [&str; 3] = ["command", "dav", "mount"];
+    let home = Household::found(1).await;
+    for way in WAYS {
+        setxattr(home.write(NAS, &format!("docs/{way}"), "text"), "user.tag", way.as_bytes(), XattrFlags::empty())
+            .unwrap();
+    }
+    home.add(NAS, "docs", json!({ "name": "docs", "preserve": true })).await;
+    home.save(NAS, "other", "text").await;
+
+    let nas = home.on(NAS);
+    nas.command::<MvRequest>(json!({ "sources": ["docs/command"], "destination": "other/command" })).await.unwrap();
+    nas.http(Login::Drive, "MOVE /dav/docs/dav /dav/other/dav", "").await.unwrap();
+    Mounted::on(&nas).await.rename("docs/mount", "other/mount").await.unwrap();
+    home.check_out(NAS, "other").await;
+    for way in WAYS {
+        let mut value = [0; 16];
+        let length = getxattr(home.machines.home(NAS, "other").join(way), "user.tag", &mut value).expect(way);
+        assert_eq!(&value[..length], way.as_bytes());
+    }
 }

@@ -349,7 +349,7 @@ impl DavCall {
         let (target, inside) = split_name(to)?;
         let is_folder = entry.kind == ContentKind::Directory;
         let departure = if moves { Some(fs.begin_write(source, Author::Drive).await?) } else { None };
-        let tree = if is_folder { fs.published(source).await? } else { fs.view(source).await?.tree().clone() };
+        let tree = if is_folder || moves { fs.published(source).await? } else { fs.view(source).await?.tree().clone() };
         if is_folder {
             entry.link = fs.locate_entry(&tree, from).await?.link;
             View::of(fs, tree.clone()).check_path_lengths(from, target, inside).await?;
@@ -380,11 +380,15 @@ impl DavCall {
         } else {
             let link = fs.link_with_modes(&tree, from, entry.link).await?;
             let with_mode = if link == entry.link { self.with_mode_of(to, &entry).await? } else { None };
+            let attributes = if moves { self.begin(to).await?.attributes_to_carry(&tree, from).await? } else { None };
             let put = |transaction: &mut Transaction| {
                 transaction.put_logs(inside, &logs);
                 match with_mode {
                     Some(file) => transaction.put_file(inside, file),
                     None => transaction.put(inside, link, WhenTaken::Replace),
+                }
+                if let Some(attributes) = attributes {
+                    transaction.put_attributes(inside, attributes);
                 }
             };
             self.place(to, put).await?

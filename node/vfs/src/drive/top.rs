@@ -118,6 +118,7 @@ impl Drive {
             }
             make_space(&mut arrival, target, old);
             arrival.put(target, self.fs.link_with_modes(&tree, &entry.path, entry.link).await?, WhenTaken::Replace);
+            arrival.carry_attributes(target, &tree, &entry.path).await?;
             arrival.touch_parent(target);
             arrival.commit(Durability::Copies).await?;
         } else if old.is_some() {

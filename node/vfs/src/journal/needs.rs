@@ -52,7 +52,11 @@ impl Fs {
             let volume = self.volume(&name);
             for entry in &volume.state.lock().await.journal {
                 let roots = all.entry((name.clone(), entry.wrapped_key)).or_default();
-                roots.extend(entry.files().map(|(_, link)| link.cid));
+                for edit in &entry.edits {
+                    if let TreeEdit::Put { link, .. } | TreeEdit::Attributes { link, .. } = edit {
+                        roots.insert(link.cid);
+                    }
+                }
                 roots.extend(entry.expects.iter().filter_map(|(_, cid)| *cid));
             }
         }

@@ -77,6 +77,7 @@ enum RecordedEdit {
     Remove(TreePath),
     Move(TreePath, TreePath),
     Directory(TreePath, bool),
+    Attributes(TreePath, String, u64),
 }
 
 impl JournalEntry {
@@ -123,7 +124,10 @@ impl JournalEntry {
                 directories.push((path, metadata.mode, metadata.mtime));
                 None
             }
-            TreeEdit::Expect { .. } | TreeEdit::Reset { .. } | TreeEdit::Swap(_) | TreeEdit::Attributes { .. } => None,
+            TreeEdit::Attributes { path, link } => {
+                Some(RecordedEdit::Attributes(path, link.cid.to_string(), link.tsize))
+            }
+            TreeEdit::Expect { .. } | TreeEdit::Reset { .. } | TreeEdit::Swap(_) => None,
         };
         let edits = self.edits.iter().cloned().filter_map(recorded).collect();
         let record = JournalRecord {
@@ -152,6 +156,9 @@ impl JournalEntry {
             Some(match recorded {
                 RecordedEdit::Put(path, cid, tsize) => {
                     TreeEdit::Put { path, link: ChildLink { cid: cid.parse().ok()?, tsize }, taken: WhenTaken::Replace }
+                }
+                RecordedEdit::Attributes(path, cid, tsize) => {
+                    TreeEdit::Attributes { path, link: ChildLink { cid: cid.parse().ok()?, tsize } }
                 }
                 RecordedEdit::Remove(path) => TreeEdit::Remove { path },
                 RecordedEdit::Move(from, to) => TreeEdit::Move { from, to, replace: false },
