@@ -1,8 +1,8 @@
 //! The wire format of the messages between a mount and its daemon.
 //!
 //! A connection carries one request at a time, and closing the connection cancels the request. A frame is `[kind
-//! u8][length u32 BE]` followed by `length` bytes. Values are encoded with postcard, which has no field names, so any
-//! change to a message needs a new [`ROUTE`].
+//! u8][length u32 BE]` followed by `length` bytes. Values are encoded with postcard, which has no field names, so only
+//! programs of the same version may exchange them.
 
 use std::{io, ops::Range, time::Duration};
 
@@ -14,8 +14,9 @@ use p2p_node_vfs::drive::{DrivePath, FileDraft, FileToken, LEAF_BYTES, MAX_FILE_
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufStream};
 
-/// The route of the local API whose connections are upgraded to these frames.
-pub(crate) const ROUTE: &str = "mount-2";
+/// The route of the local API whose connections are upgraded to these frames. It contains the version, because another
+/// version's daemon could take a request for a different one, such as a rename for a removal.
+pub(crate) const ROUTE: &str = concat!("mount-", env!("CARGO_PKG_VERSION"));
 /// Interval between heartbeats while the daemon works on a request.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
