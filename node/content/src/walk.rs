@@ -139,7 +139,9 @@ impl<S: WalkStep> OrderedWalk<S> {
             match self.settle(first) {
                 (WalkSlot::Read(item, _lease), children) => {
                     self.changes += 1;
-                    children.into_iter().for_each(|children| self.slots.push_front(children));
+                    if let Some(children) = children {
+                        self.slots.push_front(children);
+                    }
                     if let Some(item) = item {
                         return Ok(Some(*item));
                     }
@@ -185,7 +187,9 @@ impl<S: WalkStep> OrderedWalk<S> {
         let mut has_space = true;
         while let Some(slot) = later.pop_front() {
             let (mut slot, children) = self.settle(slot);
-            children.into_iter().for_each(|children| later.push_front(children));
+            if let Some(children) = children {
+                later.push_front(children);
+            }
             match &mut slot {
                 WalkSlot::Reading(_, lease) | WalkSlot::Read(_, lease) => bytes_before += lease.bytes,
                 WalkSlot::Waiting(steps) => {

@@ -188,7 +188,9 @@ impl SurvivorCount {
         heirs.retain(|peer| !holders.contains(peer));
         let mut found = lock(&self.found);
         if !heirs.is_empty() && found.copied_chunks.insert(short_id(chunk.cid)) {
-            heirs.into_iter().for_each(|peer| *found.copied_bytes.entry(peer).or_default() += bytes);
+            for peer in heirs {
+                *found.copied_bytes.entry(peer).or_default() += bytes;
+            }
         }
     }
 }

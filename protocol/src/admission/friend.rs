@@ -88,7 +88,10 @@ impl FriendCode {
         let ticket = FriendTicket(take_array(&mut rest)?);
         let mut endpoints = Vec::new();
         while !rest.is_empty() {
-            let (endpoint, after) = JoinEndpoint::read(rest).filter(|_| endpoints.len() < MAX_ENDPOINTS)?;
+            if endpoints.len() == MAX_ENDPOINTS {
+                return None;
+            }
+            let (endpoint, after) = JoinEndpoint::read(rest)?;
             endpoints.push(endpoint);
             rest = after;
         }

@@ -77,9 +77,10 @@ impl<'a> BlobSealer<'a> {
         if is_indexed || !lock(&self.sealed).insert((id, is_tree)) {
             return Ok(SealedBlob { id, new: None, plain_bytes: bytes.len() });
         }
-        let frame = match frame.filter(|_| self.level.is_some_and(|level| level <= STORED_LEVEL)) {
-            None if may_compress(&bytes) => self.compress(&bytes)?,
-            stored => stored,
+        let frame = match frame {
+            Some(stored) if self.level.is_some_and(|level| level <= STORED_LEVEL) => Some(stored),
+            _ if may_compress(&bytes) => self.compress(&bytes)?,
+            _ => None,
         };
         let payload = frame.as_ref().unwrap_or(&bytes);
         let sealed = self.session.cipher.seal(payload)?;

@@ -256,7 +256,8 @@ impl<'a> VersionReading<'a> {
 
     fn begin_walk(&mut self, VersionTops { top, state }: VersionTops, siblings: &EarlierDirectory) {
         let mut roots = vec![(shown(&self.plan.path), top)];
-        match state.filter(|_| self.plan.path != STATE_DIRECTORY) {
+        match state {
+            _ if self.plan.path == STATE_DIRECTORY => {}
             Some(Ok(state)) => roots.push((STATE_DIRECTORY, state)),
             Some(Err(why)) => self.findings.note_lacking(STATE_PATH, &why),
             None => {}
@@ -398,7 +399,9 @@ impl<'a> VersionReading<'a> {
 
     fn cut(&mut self, pieces: &[Bytes]) {
         for piece in pieces {
-            self.cutter.push(piece).into_iter().for_each(|bytes| self.add_blob(PlainBlob { bytes, frame: None }));
+            for bytes in self.cutter.push(piece) {
+                self.add_blob(PlainBlob { bytes, frame: None });
+            }
         }
     }
 
@@ -406,7 +409,9 @@ impl<'a> VersionReading<'a> {
         let rest = self.cutter.finish();
         let why = match read {
             Ok(()) if read_bytes == node.meta.size => {
-                rest.into_iter().for_each(|bytes| self.add_blob(PlainBlob { bytes, frame: None }));
+                if let Some(bytes) = rest {
+                    self.add_blob(PlainBlob { bytes, frame: None });
+                }
                 return self.add_node(SnapshotPart::File(Some(node)));
             }
             Ok(()) => "its size differs from the size recorded in its folder".to_owned(),

@@ -237,7 +237,11 @@ impl<P: FetchPeers> StateMachineIo<FetchScheduler> for FetchDriver<P> {
                     open.asks.extract_if(.., |(asked, _)| *asked == peer).for_each(|(_, ask)| ask.abort());
                 }
             }
-            FetchOutput::Found { want, .. } => self.close(want).into_iter().for_each(|chunk| chunk.answer(&Ok(()))),
+            FetchOutput::Found { want, .. } => {
+                for chunk in self.close(want) {
+                    chunk.answer(&Ok(()));
+                }
+            }
             FetchOutput::NotFound { want, asked } => {
                 for chunk in self.close(want) {
                     let answer = Err(FetchError::NotFound { cid: chunk.cid, asked });
