@@ -169,7 +169,11 @@ async fn remove(name: String, yes: bool, client: &ApiClient, output: &mut Printe
     let removed = call_for_one(client, &FriendRmRequest { name }).await?;
     let line = match directory {
         None => format!("This machine no longer relays for {}.", removed.name),
-        Some(_) if removed.deleted => format!("Removed the friend {}, and deleted their backup.", removed.name),
+        Some(_) if removed.deleted => format!(
+            "Removed the friend {}, and deleted their backup. Tell them, because their machine sees only that this one \
+             is offline.",
+            removed.name
+        ),
         Some(directory) => {
             format!(
                 "Removed the friend {}. Nothing in {directory} was deleted, so delete that yourself if you wish.",

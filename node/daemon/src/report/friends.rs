@@ -46,6 +46,13 @@ pub struct FriendLine {
     pub problem: Option<String>,
 }
 
+impl FriendLine {
+    /// Returns whether the friend's directory holds a backup, or cannot be read.
+    pub(crate) fn has_backup(&self) -> bool {
+        self.dir.is_some() && (self.used > 0 || self.problem.is_some())
+    }
+}
+
 /// Output of `friend add --json`.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug, Serialize, Deserialize)]
 pub struct FriendOfferReport {

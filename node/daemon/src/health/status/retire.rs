@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use p2p_node_cluster::copies::repair::{RepairError, drain::SiteLoss};
+use p2p_node_platform::shell::command;
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{SaveCheck, SaveState};
 use p2p_protocol::member_list::Departure;
@@ -15,7 +16,7 @@ use super::{NodeStatus, unsaved_lines, with_labels};
 use crate::{
     error::{Error, Result},
     health::monitor::{refresh_own_report, tell_all, tell_folders},
-    report::{ConfirmedCopies, DrainReport},
+    report::{ConfirmedCopies, DrainReport, FriendLine},
 };
 
 /// How long a normal shutdown may spend sending its last status report.
@@ -36,6 +37,15 @@ impl NodeStatus<'_> {
                 "This machine is an archive, and has versions that no other machine will store",
             )
             .hint("`p2p-node ls --removed` lists them; to discard them, start the daemon with --archive=false"));
+        } else if let Some(friend) = self.node.friends().list().await.into_iter().find(FriendLine::has_backup) {
+            return Err(Error::refused(format!(
+                "This machine keeps the backup of {}, and no other machine has it",
+                friend.name
+            ))
+            .hint(format!(
+                "once they have another backup, end the friendship with `{}`",
+                command("friend rm {}", &[&friend.name])
+            )));
         } else {
             // Wait for discovery, because no peers are known right after a start.
             self.services.locate.discovered().await;
