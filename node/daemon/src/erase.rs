@@ -39,7 +39,9 @@ impl LocalNode {
         let (ids, receipt) = past.erase(&plan).await?;
         self.stop_links(|anchor| is_erased(&plan, anchor)).await?;
         self.backups().service.erase_due(&watch::Sender::default()).await;
-        past.advance_path_erasures().await?;
+        if !self.backups().list().is_empty() {
+            past.advance_path_erasures().await?;
+        }
         for erasure in past.unfinished_erasures().into_iter().filter(|erasure| ids.contains(&erasure.id)) {
             report.waits_for.extend(self.erasure_line(erasure).waits_for);
         }

@@ -160,9 +160,14 @@ async fn a_two_way_file_is_erased_with_its_conflict_copy_and_a_later_file_stays(
 
 #[tokio::test(start_paused = true)]
 async fn a_concurrent_change_that_revives_the_file_keeps_the_erasure_open() {
-    for (change, revived) in [("echo more >>passport", "docs/passport"), ("mv passport id", "docs/id")] {
+    for (change, erased, revived) in [
+        ("echo more >>papers/passport", &["docs/papers/passport"][..], "docs/papers/passport"),
+        ("mv papers/passport id", &["docs/papers/passport"], "docs/id"),
+        ("mv papers/passport id", &["docs/papers/other", "docs/papers/passport"], "docs/id"),
+        ("mv papers/passport id", &["docs/papers"], "docs/id"),
+    ] {
         let mut home = household(3).await;
-        home.sh(DESK, &format!("put passport '{SECRET}'; put text 1"));
+        home.sh(DESK, &format!("put papers/passport '{SECRET}'; put papers/other 2; put text 1"));
         for machine in [DESK, PI] {
             run(&mut home, machine, "sync ~/docs --two-way").await;
         }
@@ -170,7 +175,9 @@ async fn a_concurrent_change_that_revives_the_file_keeps_the_erasure_open() {
         sleep(MOMENT).await;
         home.sh(PI, change);
         let _alone = try_run(&mut home, PI, "sync ~/docs").await;
-        home.on(DESK).erase("docs/passport").await.expect("it begins");
+        for path in erased {
+            home.on(DESK).erase(path).await.expect("it begins");
+        }
         home.machines.move_to(PI, 0);
         until("it is revived", async || home.on(NAS).cat(revived).await.is_ok()).await;
         home.confirm_on(&[NAS, PI], "docs").await;
@@ -180,6 +187,31 @@ async fn a_concurrent_change_that_revives_the_file_keeps_the_erasure_open() {
         home.on(PI).erase(revived).await.expect("it begins again");
         home.confirm_on(&[NAS, DESK], "docs").await;
         home.wait_until_erased(&[SECRET]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_file_that_was_moved_out_of_an_erased_subfolder_keeps_the_erasure_open() {
+    for first in ["docs/a", "docs/b"] {
+        let mut home = household(2).await;
+        home.sh(NAS, "put papers/a first; put papers/b second; put papers/c third; put text 1");
+        for machine in [NAS, DESK] {
+            run(&mut home, machine, "sync ~/docs --two-way").await;
+        }
+        home.machines.move_to(DESK, 1);
+        sleep(MOMENT).await;
+        home.sh(DESK, "mv papers/a a; mv papers/b b");
+        let _alone = try_run(&mut home, DESK, "sync ~/docs").await;
+        home.on(NAS).erase("docs/papers").await.expect("it begins");
+        home.machines.move_to(DESK, 0);
+        until("they are revived", async || home.on(NAS).cat(first).await.is_ok()).await;
+        home.confirm_on(&[DESK], "docs").await;
+        home.wait_for_wait(DESK, Revived).await;
+
+        home.on(DESK).erase(first).await.expect("it begins again");
+        home.confirm_on(&[NAS], "docs").await;
+        sleep(20 * GRACE).await;
+        home.wait_for_wait(DESK, Revived).await;
     }
 }
 
@@ -237,6 +269,18 @@ async fn copies_that_only_other_histories_or_other_names_have_are_named_and_stay
         home.confirm_on(&[NAS], name).await;
     }
     home.wait_until_erased(&["a scan", "a draft", "an edit"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_edited_files_of_an_erased_subfolder_are_not_named_as_copies() {
+    let mut home = household(1).await;
+    for content in ["first draft", "second draft"] {
+        home.sh(NAS, "put text 1; put private/letter 2");
+        home.write(NAS, "docs/private/diary", content);
+        run(&mut home, NAS, "add ~/docs --name docs").await;
+    }
+    let report = home.on(NAS).erase("docs/private").await.expect("it begins");
+    assert_eq!(report.related, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,10 @@
 //! The copies are saved before the snapshots are removed, and the ledger remembers that a repack is due. A run that is
 //! interrupted at any point therefore loses no snapshot, and the next one finishes the work.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use p2p_node_vfs::{BackupErasure, EntryMark, ErasedPaths, ErasureWait, SaltedHash};
 use rustic_core::{Id, TreeId, repofile::BlobType, repofile::Node};
@@ -77,6 +80,9 @@ pub(crate) fn erase_due(job: &BackupJob) -> Result<()> {
             continue;
         }
         erase(job, &erasure, &mut progress)?;
+        if progress.pass.is_none() && !progress.is_refused {
+            tell_of_copies(job, erasure.clone())?;
+        }
         progress.pass = Some(erasure.pass);
         note(job, &erasure, progress);
         job.fs().past().review_erasures();
@@ -193,6 +199,70 @@ fn save_copy(job: &BackupJob, session: &RepositorySession, old: &VersionSnapshot
     Ok(())
 }
 
+fn start_mark(session: &RepositorySession, repository: &IndexedRepository, file: &Node) -> Result<EntryMark> {
+    let mut start = Vec::new();
+    for blob in file.content.iter().flatten() {
+        if start.len() < EntryMark::START_BYTES {
+            let read = repository.get_blob_cached(&(**blob).into(), BlobType::Data);
+            start.extend_from_slice(&session.backend.outcome(read)?);
+        }
+    }
+    Ok(EntryMark::of_start(file.meta.size, &start))
+}
+
+fn tell_of_copies(job: &BackupJob, erasure: Arc<BackupErasure>) -> Result<()> {
+    let copies = remaining_copies(job, &erasure)?;
+    let fs = job.fs().clone();
+    let name = job.name.clone();
+    Ok(job.bridge.run(async move { fs.past().tell_of_copies(&erasure, &name, copies).await })??)
+}
+
+/// Returns the paths at which the covered snapshots still have the erased content.
+fn remaining_copies(job: &BackupJob, erasure: &BackupErasure) -> Result<BTreeSet<Vec<String>>> {
+    let session = &job.open()?;
+    let repository = &session.indexed()?;
+    let mut open = Vec::new();
+    for snapshot in covered(&SnapshotList::read(session)?, erasure) {
+        open.extend(folder_tree(session, repository, snapshot)?.map(|tree| (Vec::new(), tree)));
+    }
+    let mut seen = HashSet::new();
+    let mut is_copy = HashMap::new();
+    let mut copies = BTreeSet::new();
+    while let Some((directory, tree)) = open.pop() {
+        if !seen.insert((directory.clone(), tree)) {
+            continue;
+        }
+        for node in session.backend.outcome(repository.get_tree(&tree))? {
+            let Some(name) = name_of(&node) else { continue };
+            let path = [&directory[..], &[name]].concat();
+            if let Some(subtree) = node.subtree {
+                open.push((path, subtree));
+            } else if erasure.has_content(EntryMark::Size(node.meta.size)) {
+                // A file that cannot be read may be a copy.
+                let compare = || start_mark(session, repository, &node).map_or(true, |mark| erasure.has_content(mark));
+                if *is_copy.entry(node.content.clone()).or_insert_with(compare) {
+                    copies.insert(path);
+                }
+            }
+        }
+    }
+    Ok(copies)
+}
+
+/// Returns the tree of the folder in `snapshot`, unless that is a single file.
+fn folder_tree(
+    session: &RepositorySession,
+    repository: &IndexedRepository,
+    snapshot: &VersionSnapshot,
+) -> Result<Option<TreeId>> {
+    let tops = session.backend.outcome(repository.get_tree(&snapshot.tree))?;
+    Ok(tops.into_iter().find(|node| is_folder_of(snapshot, node)).and_then(|folder| folder.subtree))
+}
+
+fn is_folder_of(snapshot: &VersionSnapshot, node: &Node) -> bool {
+    name_of(node).is_some_and(|name| name == snapshot.path)
+}
+
 struct TreeRewriter<'a> {
     session: &'a RepositorySession,
     repository: &'a IndexedRepository,
@@ -206,15 +276,13 @@ struct TreeRewriter<'a> {
 impl TreeRewriter<'_> {
     /// Returns the new root tree of `snapshot`, unless it has no erased path.
     fn snapshot_tree(&mut self, snapshot: &VersionSnapshot) -> Result<Option<TreeId>> {
-        let is_folder = |node: &Node| name_of(node).is_some_and(|name| name == snapshot.path);
-        let tops = self.session.backend.outcome(self.repository.get_tree(&snapshot.tree))?;
-        let Some(top) = tops.into_iter().find(is_folder).and_then(|folder| folder.subtree) else { return Ok(None) };
+        let Some(top) = folder_tree(self.session, self.repository, snapshot)? else { return Ok(None) };
         let edit @ NodeEdit::Shrink(_) = self.directory(top, ErasedPaths::TOP, snapshot.tags.version)? else {
             return Ok(None);
         };
         let root = self.session.edited_tree(self.repository, snapshot.tree, |node| {
             Ok(match &node {
-                node if is_folder(node) => edit,
+                node if is_folder_of(snapshot, node) => edit,
                 // The two-way state names every file.
                 node if node.name == STATE_DIRECTORY => NodeEdit::Remove,
                 _ => NodeEdit::Keep,
@@ -251,14 +319,7 @@ impl TreeRewriter<'_> {
             return Ok(false);
         }
         // Another file may have had the path, with the same size.
-        let mut start = Vec::new();
-        for blob in node.content.iter().flatten() {
-            if start.len() < EntryMark::START_BYTES {
-                let read = self.repository.get_blob_cached(&(**blob).into(), BlobType::Data);
-                start.extend_from_slice(&self.session.backend.outcome(read)?);
-            }
-        }
-        Ok(has(EntryMark::of_start(node.meta.size, &start)))
+        Ok(has(start_mark(self.session, self.repository, node)?))
     }
 
     fn add(&mut self, tree: Vec<u8>) -> TreeId {

@@ -2,8 +2,10 @@
 //!
 //! The [`command`] deletes the path, [traces](trace) its former paths, and publishes a [`request`] that has only their
 //! salted hashes ([`paths`]). Each machine's [`job`] then [finds](find) them in the request's [`scope`], and
-//! [revises](revise) what that machine keeps. The [`survey`] tells the user what else has the same content.
+//! [revises](revise) what that machine keeps, before its [`backups`] do the same. The [`survey`] tells the user what
+//! else has the same content.
 
+mod backups;
 mod command;
 mod find;
 mod job;
@@ -16,8 +18,8 @@ mod trace;
 
 pub(crate) use self::job::ErasureJobs;
 pub use self::{
+    backups::BackupErasure,
     command::{ErasePlan, EraseTarget, RequestedErasure},
-    job::BackupErasure,
     paths::{EntryMark, ErasedPaths, SaltedHash},
     request::{ErasureWait, UnfinishedErasure},
     survey::ContentSurvey,

@@ -3,10 +3,17 @@
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::DriveClient,
-    process::{TIMEOUT, UserHome, tree::incompressible_text, wait::check, wait_until},
+    process::{
+        TIMEOUT, UserHome,
+        mounts::SmallDisk,
+        tree::{incompressible_text, write_random},
+        utf8,
+        wait::check,
+        wait_until,
+    },
 };
 
-use super::{back_up, founder, quick_repository, restic, snapshots, trial};
+use super::{MIB, back_up, founder, quick_repository, restic, snapshots, trial};
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
@@ -14,6 +21,8 @@ pub fn trials() -> Vec<Trial> {
         trial("an_erased_file_is_on_no_disk", no_trace),
         trial("another_file_of_the_same_size_stays_in_a_backup", same_size),
         trial("an_append_only_backup_keeps_an_erased_file", append_only),
+        trial("a_former_name_that_only_a_backup_has_is_named", forgotten_name),
+        trial("an_erasure_frees_a_full_backup_disk", full_disk),
     ]
 }
 
@@ -115,5 +124,49 @@ fn same_size() -> Result<(), String> {
     wait_until_finished(&home);
     let backup = decrypted(&home, "usb");
     assert!(backup.contains("new key") && !backup.contains("old key"), "{backup}");
+    Ok(())
+}
+
+fn forgotten_name() -> Result<(), String> {
+    let setup = "mkdir files; echo my passport | tee files/scan >files/twin; echo my brothers >files/other";
+    let home = UserHome::new(founder().fast_repair("2s").start(), setup);
+    quick_repository(&home, "usb");
+    home.run("add --name files files").ok();
+    back_up(&home, "usb");
+    for line in ["mv files/scan files/passport", "forget files --before now --yes", "erase files/passport --yes"] {
+        home.run(line).ok();
+    }
+    wait_until("the former name is shown", TIMEOUT, || {
+        let status = home.run("status").text();
+        check(
+            status.contains("files/scan") && !status.contains("files/twin") && !status.contains("files/other"),
+            status,
+        )
+    });
+    home.run("erase files/scan --yes").ok();
+    wait_until_finished(&home);
+    let backup = decrypted(&home, "usb");
+    assert!(backup.contains("twin") && !backup.contains("scan"), "{backup}");
+    Ok(())
+}
+
+fn full_disk() -> Result<(), String> {
+    let disk = SmallDisk::new(16)?;
+    let target = disk.external_path();
+    let home = UserHome::new(founder().fast_repair("2s").start(), "mkdir files; echo 1 >files/text");
+    quick_repository(&home, utf8(&target));
+    write_random(&home.path("files/image"), 1, 9 * MIB);
+    home.run("add --name files files").ok();
+    back_up(&home, utf8(&target));
+    write_random(&home.path("files/photo"), 2, 8 * MIB);
+    home.run("add --name files files").ok();
+    assert!(home.run("backup run usb").expect_code(6).stderr.contains("is full"));
+    home.run("erase files/image --yes").ok();
+    wait_until_finished(&home);
+    home.run("backup run usb").ok();
+    assert_eq!(
+        restic(&home, utf8(&target), "ls --no-lock -q latest").lines().collect::<Vec<_>>(),
+        ["/files", "/files/photo", "/files/text"]
+    );
     Ok(())
 }

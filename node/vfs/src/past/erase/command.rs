@@ -317,6 +317,7 @@ impl Past<'_> {
     /// Deletes the path from the current version, and publishes the request. Returns the note that lists it.
     async fn request_erasure(&self, plan: &ErasePlan) -> Result<Publication> {
         let mut request = plan.erasures[0].request.clone();
+        request.contents.extend(plan.survey.marks.iter().map(|mark| request.paths.of_mark(*mark)));
         if plan.line.is_active() {
             let deletion = self.delete_erased(plan).await?;
             request.folder.last = deletion.version - 1;

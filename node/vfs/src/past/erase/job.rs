@@ -12,11 +12,10 @@ use p2p_node_cluster::{copies::repair::pins::PinTarget, names::catalogue::LiveCh
 use p2p_node_content::scanner::is_excluded_path;
 use p2p_node_util::{
     boxed, lock,
-    plain_text::composed,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback, changed},
 };
 use p2p_protocol::{
-    Cid, PeerId,
+    Cid,
     catalogue::{Publication, Timeline},
 };
 use tokio::{
@@ -25,10 +24,11 @@ use tokio::{
 };
 
 use super::{
-    EntryMark, ErasedPaths, ErasureWait, SaltedHash,
+    BackupErasure, EntryMark, ErasureWait, SaltedHash,
     find::{PathFinder, TaintedVersion, TaintedVersions},
-    request::{ErasureReport, PathErasure, encode},
+    request::{ErasureReport, MAX_REVIVED, PathErasure, encode},
     scope::{CoveredVersion, ErasureScope},
+    trace::entries_below,
 };
 use crate::{ErasureProgress, Fs, FsNotice, Past, Result, anchor::origins, tree::composed_path};
 
@@ -51,37 +51,6 @@ pub(crate) struct ErasureJobs {
     for_backups: Mutex<BTreeMap<String, Arc<BackupErasure>>>,
     backups: OnceLock<Box<BackupLookup>>,
     news: Notify,
-}
-
-/// An erasure that this machine has agreed to, as its backups need it.
-#[derive(Debug)]
-pub struct BackupErasure {
-    /// Identifies the erasure.
-    pub id: String,
-    /// Changes once no version has the path any more. The backup may have saved such a version until then, and so
-    /// must be searched again.
-    pub pass: u64,
-    /// The paths to remove.
-    pub paths: ErasedPaths,
-    /// When the user asked, in Unix milliseconds.
-    pub time_milliseconds: u64,
-    scope: ErasureScope,
-    /// The origins of the unrelated folders that are stored under the same name.
-    namesakes: BTreeSet<String>,
-}
-
-impl BackupErasure {
-    /// Returns the highest covered version number of `publisher`, if the folder with this name and origin is covered.
-    pub fn last_in(&self, name: &str, origin: &str, publisher: Option<&PeerId>) -> Option<u64> {
-        let mut folders = self.scope.0.iter().filter(|folder| composed(&folder.name) == name);
-        Some(folders.find(|folder| folder.origins.iter().any(|own| own == origin))?.last_of(publisher))
-    }
-
-    /// Returns whether a folder that is not covered was the erased folder's predecessor, for example in an earlier
-    /// network.
-    pub fn is_predecessor(&self, name: &str, origin: Option<&str>) -> bool {
-        composed(&self.scope.0[0].name) == name && origin.is_none_or(|origin| !self.namesakes.contains(origin))
-    }
 }
 
 struct ErasureWorker {
@@ -243,7 +212,7 @@ impl ErasureStep<'_> {
             last: self.scope.0[0].last_of(Some(&self.fs.local())),
             since: self.fs.now(),
             waits: [ErasureWait::Confirmation].into(),
-            revived: None,
+            revived: BTreeSet::new(),
             overwrite: 0,
             is_closed: false,
         }))
@@ -291,7 +260,8 @@ impl ErasureStep<'_> {
         let tainted = self.search_published().await.found;
         let revived = self.find_revived(&tainted).await?;
         let mark = |root: &Cid| self.erasure.request.paths.of_mark(EntryMark::Root(*root));
-        report.revived = report.revived.or_else(|| revived.iter().map(mark).min());
+        let untracked = &BTreeSet::from_iter(revived.iter().map(mark)) - &report.revived;
+        report.revived.extend(untracked.into_iter().take(MAX_REVIVED.saturating_sub(report.revived.len())));
         self.revise_own(&tainted, &revived).await?;
         if let Some(line) = self.line().filter(|line| line.is_active()) {
             self.act_for_departed(line, &tainted).await?;
@@ -315,16 +285,28 @@ impl ErasureStep<'_> {
         let request = &self.erasure.request;
         let known = request.known.get(&self.fs.local().to_string()).copied().unwrap_or(0);
         let is_concurrent = |own: &&Publication| own.is_content() && own.version > known && !request.precedes(own);
+        let concurrent = Vec::from_iter(line.by(self.fs.local()).filter(is_concurrent));
+        if concurrent.is_empty() {
+            return Ok(revived);
+        }
         let is_new = |root: Cid| !request.contents.contains(&request.paths.of_mark(EntryMark::Root(root)));
+        let inside = self.roots_inside(tainted).await?;
         let mut is_edited = false;
-        for own in line.by(self.fs.local()).filter(is_concurrent) {
-            if let Some(version) = tainted.iter().find(|version| version.kept == *own) {
-                is_edited |= version.entries.iter().any(|entry| is_new(entry.link.cid));
-                continue;
-            }
-            // The version lacks the path, so the file may have been moved.
-            if own.lineage.revision.is_none() {
-                revived.extend(self.arrivals_in(line, own).await?.into_iter().filter(|root| !is_new(*root)));
+        for own in concurrent {
+            let erased =
+                tainted.iter().find(|version| version.kept == *own).map_or(&[][..], |version| &version.entries);
+            is_edited |= erased.iter().any(|entry| is_new(entry.link.cid));
+            let mut arrivals = match self.arrivals_in(line, own).await {
+                Err(why) if self.fs.is_lost(&why) => continue,
+                arrivals => arrivals?,
+            };
+            arrivals.retain(|(path, _)| erased.iter().all(|entry| !path.starts_with(&entry.path)));
+            for (path, root) in arrivals {
+                // Empty entries are all alike, so they do not show a move.
+                let was_inside = inside.contains(&root) && self.fs.view_of(own)?.has_content(&path).await?;
+                if was_inside || !is_new(root) {
+                    revived.insert(root);
+                }
             }
         }
         if !is_edited {
@@ -335,6 +317,24 @@ impl ErasureStep<'_> {
             revived.extend(self.finder.search_one(self.fs, whole).await?.entries.iter().map(|entry| entry.link.cid));
         }
         Ok(revived)
+    }
+
+    /// Returns the roots of the entries inside the erased subfolders. The request has only those of the subfolders.
+    async fn roots_inside(&self, tainted: &[TaintedVersion]) -> Result<HashSet<Cid>> {
+        let originals = self.search_local(|name| self.revised_originals(name)).await?.found;
+        let mut roots = HashSet::new();
+        for version in tainted.iter().chain(&originals) {
+            let nodes = self.fs.nodes(&self.fs.open_version(version.kept.clone())?);
+            for entry in &version.entries {
+                let below = entries_below(&nodes, (Vec::new(), entry.link), |link| roots.contains(&link.cid)).await;
+                match below {
+                    Ok(below) => roots.extend(below.into_iter().skip(1).map(|(_, link)| link.cid)),
+                    Err(why) if self.fs.is_lost(&why) => {}
+                    Err(why) => return Err(why),
+                }
+            }
+        }
+        Ok(roots)
     }
 
     /// Sets what `report` still waits for.
@@ -351,11 +351,11 @@ impl ErasureStep<'_> {
         }));
         waits.extend(held.found.first().map(|_| ErasureWait::OwnVersions));
         waits.extend(published.failure.or(held.failure).map(|_| ErasureWait::Unreadable));
-        if let Some(root) = report.revived {
-            if self.finder.may_have(self.fs, &catalogue.kept_for(&request.folder.name), &[root].into()).await {
+        if !report.revived.is_empty() {
+            if self.finder.may_have(self.fs, &catalogue.kept_for(&request.folder.name), &report.revived).await {
                 waits.insert(ErasureWait::Revived);
             } else {
-                report.revived = None;
+                report.revived.clear();
             }
         }
         if !self.pins_with(self.finder, &self.scope, &request.contents).await?.is_empty() {
@@ -414,6 +414,7 @@ impl ErasureStep<'_> {
             pass,
             paths: self.erasure.request.paths.clone(),
             time_milliseconds: self.erasure.listing.time_milliseconds,
+            contents: self.erasure.request.contents.clone(),
             scope: self.scope.clone(),
             namesakes: others.flat_map(Timeline::versions).flat_map(origins).collect(),
         });

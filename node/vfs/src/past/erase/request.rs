@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{ErasedPaths, SaltedHash};
 use crate::Past;
 
+/// Maximum number of revived files that a report tracks. It must fit in the 191 bytes of one note.
+pub(super) const MAX_REVIVED: usize = 16;
+
 /// A timeline from which a request erases paths.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RequestedFolder {
@@ -21,7 +24,7 @@ pub(super) struct RequestedFolder {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ErasureRequest {
     pub(super) paths: ErasedPaths,
-    /// The roots of the erased entries, by which pins of them are found.
+    /// The marks of the erased content, by which pins and copies in backups are found.
     pub(super) contents: BTreeSet<SaltedHash>,
     pub(super) folder: RequestedFolder,
     /// The removed timelines that had the folder's name or one of its former names.
@@ -80,8 +83,8 @@ pub(super) struct ErasureReport {
     /// When the machine first saw the request, in seconds of its running time.
     pub(super) since: u64,
     pub(super) waits: BTreeSet<ErasureWait>,
-    /// The root with which the file came back.
-    pub(super) revived: Option<SaltedHash>,
+    /// The roots with which erased files came back, at most [`MAX_REVIVED`].
+    pub(super) revived: BTreeSet<SaltedHash>,
     /// The [request to overwrite](crate::ErasureProgress::asked) that the machine made once nothing kept the file, or 0.
     pub(super) overwrite: u64,
     /// Whether the machine has seen that all machines are done. It then no longer looks at the erasure.

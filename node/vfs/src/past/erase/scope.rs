@@ -95,7 +95,8 @@ impl Past<'_> {
         let mut strangers = BTreeSet::new();
         if let Some(line) = line.filter(|line| line.is_active()) {
             let is_stranger = |machine: &PeerId| shared.timeline_by(machine).is_some_and(|own| own != line);
-            strangers.extend(shared.versions().map(|version| version.publisher).filter(is_stranger));
+            strangers.extend(shared.versions().map(|version| version.publisher));
+            strangers.retain(is_stranger);
         }
         let mut all = line.map(|line| RequestedFolder::of(line).origins).unwrap_or_default();
         all.extend_from_slice(wanted);

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::trash_tree_name};
 use p2p_node_content::scanner::edited_files;
 use p2p_protocol::{
@@ -34,6 +34,9 @@ const MAX_ROOT_OVERHEAD: u64 = 256;
 /// Maximum number of erased files of one size with which a file under another key is compared.
 const MAX_COMPARED: usize = 8;
 
+/// Maximum number of erased contents that backups are searched for. Each lengthens the request by 16 bytes.
+const MAX_MARKED: usize = 16;
+
 /// What else has the content of the erased files.
 #[derive(Clone, Default, Debug)]
 pub struct ContentSurvey {
@@ -46,12 +49,16 @@ pub struct ContentSurvey {
     pub related: BTreeSet<String>,
     /// Whether some folders could not be searched.
     pub is_incomplete: bool,
+    /// The marks by which backups recognise the erased content under other names.
+    pub(super) marks: Vec<EntryMark>,
 }
 
 struct ErasedFile {
     nodes: DraftNodes<FetchJob>,
     key: Option<ContentKey>,
     root: Cid,
+    /// The number of a version that has it.
+    number: u64,
 }
 
 /// What an entry has to do with the erased files.
@@ -81,6 +88,18 @@ impl ErasedFiles {
         self.sizes.keys().next().is_some_and(|smallest| link.tsize >= *smallest)
     }
 
+    /// Returns the marks of the oldest readable contents, which are the likeliest to have had other names.
+    async fn marks(&self) -> Vec<EntryMark> {
+        let mut files = Vec::new();
+        for (size, alike) in &self.sizes {
+            files.extend(alike.iter().map(|file| (*size, file)));
+        }
+        files.sort_by_key(|(size, file)| (file.number, Reverse(*size)));
+        files.truncate(MAX_MARKED);
+        let reads = join_all(files.iter().map(|(size, file)| file.nodes.marks_of(file.root, *size))).await;
+        reads.into_iter().filter_map(Result::ok).flatten().collect()
+    }
+
     /// Returns whether `path` in `folder` is named like an editor's copy of an erased file, or like a conflict copy
     /// whose name was too long to keep whole.
     fn has_namesake(&self, folder: &str, path: &[String]) -> bool {
@@ -100,7 +119,7 @@ struct SearchedTree<'a> {
     tree: EditableTree,
     nodes: DraftNodes<FetchJob>,
     is_current: bool,
-    erased: HashSet<&'a TreePath>,
+    erased: HashSet<&'a [String]>,
 }
 
 impl SearchedTree<'_> {
@@ -134,6 +153,10 @@ struct SearchedEntry<'a> {
 impl<'a> SearchedEntry<'a> {
     fn path(&self) -> &[String] {
         self.place.get(usize::from(self.tree.is_trash())..).unwrap_or_default()
+    }
+
+    fn is_erased(&self) -> bool {
+        (1..=self.place.len()).any(|end| self.tree.erased.contains(&self.place[..end]))
     }
 
     fn reference(&self) -> String {
@@ -228,7 +251,7 @@ impl TwinSearch<'_> {
 
     /// Notes the namesakes among `entries`, and returns those that may be or contain a twin.
     fn worth_examining<'a>(&mut self, mut entries: Vec<SearchedEntry<'a>>) -> Vec<SearchedEntry<'a>> {
-        entries.retain(|entry| !entry.tree.erased.contains(&entry.place));
+        entries.retain(|entry| !entry.is_erased());
         let namesakes = entries.iter().filter(|entry| self.files.has_namesake(entry.tree.name, entry.path()));
         self.survey.related.extend(namesakes.map(SearchedEntry::reference));
         entries.retain(|entry| self.files.may_be_in(&entry.link));
@@ -278,7 +301,9 @@ impl Past<'_> {
                         && file.size > 0
                         && files.ids.insert(file.id)
                     {
-                        let found = ErasedFile { nodes: nodes.clone(), key: tree.content_key(), root: link.cid };
+                        let number = version.entries[0].number;
+                        let found =
+                            ErasedFile { nodes: nodes.clone(), key: tree.content_key(), root: link.cid, number };
                         files.sizes.entry(file.size).or_default().push(found);
                     }
                 }
@@ -304,6 +329,7 @@ impl Past<'_> {
         }
 
         let TwinSearch { kept, mut survey, .. } = search;
+        survey.marks = files.marks().await;
         for twin in &survey.twins {
             survey.related.remove(twin);
         }
@@ -330,7 +356,7 @@ impl Past<'_> {
         let mut trees = Vec::new();
         for (at, kept) in std::iter::once(current).chain(earlier).enumerate() {
             let own = tainted.iter().filter(|version| version.kept.version_key() == kept.version_key());
-            let erased = own.flat_map(|version| &version.entries).map(|entry| &entry.place).collect();
+            let erased = own.flat_map(|version| &version.entries).map(|entry| &entry.place[..]).collect();
             let is_current = at == 0 && kept.is_content();
             if let Ok(tree) = self.fs.open_content(kept) {
                 trees.push(SearchedTree { name, nodes: self.fs.nodes(&tree), tree, is_current, erased });

@@ -51,6 +51,14 @@ impl TracedPath {
     }
 }
 
+impl DraftNodes<FetchJob> {
+    /// Returns the marks by which a backup recognises the file at `root`, which has `size` bytes.
+    pub(super) async fn marks_of(&self, root: Cid, size: u64) -> Result<[EntryMark; 2]> {
+        let start = self.start_of(root, EntryMark::START_BYTES).await?;
+        Ok([EntryMark::Size(size), EntryMark::of_start(size, &start)])
+    }
+}
+
 /// Returns `start` and the entries below it, except those below an entry that is `enough`.
 pub(super) async fn entries_below(
     nodes: &DraftNodes<FetchJob>,
@@ -193,8 +201,8 @@ impl Past<'_> {
                 let file = older.lookup(&path).await?.filter(|entry| entry.kind != ContentKind::Directory);
                 let mut marks = vec![EntryMark::Root(root)];
                 if let Some(size) = file.as_ref().map(|file| file.content.size) {
-                    match nodes.start_of(root, EntryMark::START_BYTES).await {
-                        Ok(start) => marks.extend([EntryMark::Size(size), EntryMark::of_start(size, &start)]),
+                    match nodes.marks_of(root, size).await {
+                        Ok(own) => marks.extend(own),
                         Err(why) if self.fs.is_lost(&why) => {}
                         Err(why) => return Err(why),
                     }
@@ -210,8 +218,8 @@ impl Past<'_> {
 }
 
 impl Past<'_> {
-    /// Returns the roots that the version `new` has at other paths than its predecessor.
-    pub(super) async fn arrivals_in(&self, line: &Timeline, new: &Publication) -> Result<Vec<Cid>> {
+    /// Returns the paths and roots of the entries of the version `new` that its predecessor does not have there.
+    pub(super) async fn arrivals_in(&self, line: &Timeline, new: &Publication) -> Result<Vec<(TreePath, Cid)>> {
         let Some(old) = line.versions().iter().find(|old| old.is_content() && new.continues(old)) else {
             return Ok(Vec::new());
         };
@@ -220,7 +228,7 @@ impl Past<'_> {
         for PathChange { path, new, .. } in self.fs.topmost_changes(&self.fs.open_version(old.clone())?, &tree).await? {
             if let Some(link) = new {
                 let below = entries_below(&self.fs.nodes(&tree), (path, link), |_| false).await?;
-                roots.extend(below.into_iter().map(|(_, link)| link.cid));
+                roots.extend(below.into_iter().map(|(path, link)| (path, link.cid)));
             }
         }
         Ok(roots)
