@@ -40,6 +40,9 @@ pub enum BackupError {
     ForeignCode,
     #[error("The repository at {0} is not the one that this backup uses")]
     OtherRepository(String),
+    /// The message of an earlier job that found the repository gone.
+    #[error("{0}")]
+    Gone(String),
     #[error("{target} cannot be used now: {why}")]
     Unreachable { target: String, why: String },
     /// One file cannot be read, although the target still serves other files.

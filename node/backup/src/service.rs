@@ -156,6 +156,7 @@ impl BackupService {
             deps: self.deps.clone(),
             name: name.clone(),
             settings: Arc::new(settings),
+            saving: Mutex::default(),
             ledger: Mutex::new(ledger),
             progress: Sender::default(),
         });

@@ -203,6 +203,11 @@ impl Fs {
         format!("{}/{name}@{}", current.publisher, current.version)
     }
 
+    /// Subscribes to the versions that arrive from other machines.
+    pub fn arrivals(&self) -> p2p_node_cluster::names::catalogue::VersionArrivals {
+        self.deps.catalogue.arrivals()
+    }
+
     /// Returns this machine's id.
     pub fn local(&self) -> PeerId {
         self.deps.locate.local()

@@ -26,6 +26,8 @@ pub(crate) struct ConfiguredBackup {
     pub(crate) name: String,
     pub(crate) settings: Arc<BackupSettings>,
     pub(crate) ledger: Mutex<BackupLedger>,
+    /// Held while the ledger is written, so that an older state never replaces a newer one.
+    pub(crate) saving: Mutex<()>,
     pub(crate) progress: Sender<JobProgress>,
 }
 
@@ -35,8 +37,9 @@ impl ConfiguredBackup {
     }
 
     /// Saves the backup's persistent state. A failed save is only logged, because a backup matters most when this
-    /// machine's disk is failing.
+    /// machine's disk is failing. Blocks.
     pub(crate) fn save_ledger(&self) {
+        let _saving = lock(&self.saving);
         if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
             tracing::warn!(%error, "cannot save the state of the backup {}", self.name);
         }
@@ -101,6 +104,20 @@ impl BackupJob {
         change(&mut lock(&self.ledger));
         if self.ledger() != before {
             self.save_ledger();
+        }
+    }
+
+    /// Records an error which shows that the target no longer has the repository, so that neither a restart nor a later
+    /// failure to reach the target makes the backup look complete again.
+    pub(crate) fn note_if_gone(&self, why: &BackupError) {
+        let is_gone = match why {
+            BackupError::NoRepository(_) | BackupError::NoConfig(_) | BackupError::CodeRefused { .. } => true,
+            // Another disk may be plugged in for a while.
+            BackupError::OtherRepository(_) => self.settings.target.local_path().is_none(),
+            _ => false,
+        };
+        if is_gone {
+            self.note_if_changed(|ledger| ledger.gone = Some(why.to_string()));
         }
     }
 

@@ -96,6 +96,13 @@ pub(crate) struct BackupLedger {
     /// The time up to which the backup is complete: the start of the last run that omitted no stored file, or the time
     /// of the oldest change that was `unsaved` at that point.
     pub(crate) complete_at: Option<u64>,
+    /// When the oldest version was saved that has arrived since the last complete run began. If a laptop brought it
+    /// home, that can be before `complete_at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) missed_since: Option<u64>,
+    /// The same for the latest run, which may not have finished.
+    #[serde(skip)]
+    pub(crate) missed_by_run: Option<u64>,
     /// This machine's folders that had changes not yet saved in a version when the last run began.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) unsaved: Vec<String>,
@@ -156,6 +163,9 @@ pub(crate) struct BackupLedger {
     pub(crate) unreadable_locks: BTreeMap<Id, u64>,
     /// Whether the last check found the password changed.
     pub(crate) needs_password: bool,
+    /// The error with which a job found the repository gone, unless a run has succeeded since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gone: Option<String>,
     /// Set while checks fail to finish: the start time of the first unfinished check, and the error of the latest one.
     pub(crate) unchecked: Option<(u64, String)>,
     /// For each snapshot path, the partial tree that an unfinished snapshot has stored so far.

@@ -159,6 +159,7 @@ pub(crate) fn run(
         ledger.ran_at = Some(job.began);
         if outcome.lacking.is_empty() {
             ledger.complete_at = Some(unsaved.iter().map(|(_, since)| *since).fold(job.began, u64::min));
+            ledger.missed_since = ledger.missed_by_run;
         }
         ledger.unsaved = unsaved.iter().map(|(name, _)| name.clone()).collect();
         ledger.lacking.clone_from(&outcome.lacking);

@@ -1,5 +1,7 @@
 //! Implements `backup run`: repairs known damage, writes new snapshots, prunes expired ones, and erases paths.
 
+use p2p_node_util::lock;
+
 use super::{
     erase::erase_due,
     job::BackupJob,
@@ -23,16 +25,30 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// Brings the backup up to date. Damage found along the way is repaired immediately.
 pub(crate) fn update(job: &BackupJob) -> Result<RunOutcome> {
+    lock(&job.ledger).missed_by_run = None;
     take_left_suspects(job);
     let mut attempts = 1;
     loop {
         let outcome = attempt(job);
         let has_found_more = job.note_damage(&outcome);
-        if !has_found_more || !matches!(outcome, Err(BackupError::Damaged(_))) || attempts == MAX_ATTEMPTS {
+        let may_succeed = match outcome {
+            Err(BackupError::Damaged(_)) => has_found_more,
+            Err(BackupError::Full { .. }) => erase_for_space(job)?,
+            _ => false,
+        };
+        if !may_succeed || attempts == MAX_ATTEMPTS {
             return outcome;
         }
         attempts += 1;
     }
+}
+
+/// Does what a run must do even if its target is full. Returns whether an erasure may have freed space.
+fn erase_for_space(job: &BackupJob) -> Result<bool> {
+    let has_erasure = job.has_erasure_due();
+    erase_due(job)?;
+    note_quota(job, &job.connect()?)?;
+    Ok(has_erasure)
 }
 
 fn attempt(job: &BackupJob) -> Result<RunOutcome> {
@@ -71,6 +87,7 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     let mut outcome = run::run(job, session, &selection, &mut snapshots)?;
     outcome.added_bytes += repaired_bytes;
     outcome.vanished = SpareFiles { job, session }.vanished()?;
+    job.note_if_changed(|ledger| ledger.gone = None);
     note_ages(job, &snapshots);
     for own in snapshots.folders_of(job.deps.network()).flatten() {
         SpareFiles { job, session }.keep(RepositoryPart::Snapshots.file(own.id))?;

@@ -132,7 +132,7 @@ impl BackupService {
         }
         let was_limited = continued.as_ref().is_some_and(|earlier| !earlier.settings.only.is_empty());
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
-        let mut ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
+        let mut ledger = BackupLedger { ran_at: None, needs_password: false, gone: None, ..ledger };
         // A friend's rewind may have brought back the snapshots that an erasure had replaced.
         ledger.erasures.clear();
         if chooses_anew {

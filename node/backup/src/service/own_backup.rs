@@ -56,7 +56,8 @@ impl OwnBackup {
             let unsaved = (self.deps.unsaved)();
             let work = move |bridge| {
                 let _turn = turn;
-                work(&BackupJob { backup, bridge, faults: FileFaults::default(), began, unsaved })
+                let job = BackupJob { backup, bridge, faults: FileFaults::default(), began, unsaved };
+                work(&job).inspect_err(|why| job.note_if_gone(why))
             };
             run_job(&self.deps.tasks, work).await
         };

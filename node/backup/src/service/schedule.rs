@@ -7,8 +7,10 @@ use p2p_node_util::{
     lock,
     worker::{NextRound, ProgressGauge, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
 };
+use p2p_protocol::catalogue::Publication;
 use tokio::{
     sync::oneshot,
+    task::spawn_blocking,
     time::{Interval, MissedTickBehavior, interval},
 };
 
@@ -44,6 +46,16 @@ pub(super) fn start(backup: Arc<OwnBackup>) {
     let mut polls = interval(POLL_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let tasks = backup.deps.tasks.clone();
+    let mut arrivals = backup.deps.fs.arrivals();
+    let watcher = backup.clone();
+    drop(tasks.task(async move {
+        while let Some(Some(version)) = watcher.ended.run_until_cancelled(arrivals.next()).await {
+            if watcher.note_arrival(&version) {
+                let backup = watcher.clone();
+                let _stopping = spawn_blocking(move || backup.save_ledger()).await;
+            }
+        }
+    }));
     tasks.drive(plan, BackupSchedule { backup, polls, was_unplugged: false, has_appeared: false });
 }
 
@@ -102,8 +114,25 @@ impl Worker for BackupSchedule {
 }
 
 impl OwnBackup {
+    /// Records that the backup lacks `version`, so that it is not called complete as of a later time. Returns whether
+    /// that has moved the time back, so that the ledger must be saved.
+    fn note_arrival(&self, version: &Publication) -> bool {
+        let saved_at = version.time_milliseconds / 1000;
+        let earliest = |known: Option<u64>| Some(known.map_or(saved_at, |known| known.min(saved_at)));
+        let mut ledger = lock(&self.ledger);
+        let is_chosen = version.name.as_ref().is_some_and(|name| ledger.chosen_names.contains(name));
+        if !is_chosen && !self.settings.only.is_empty() {
+            return false;
+        }
+        let before = ledger.missed_since;
+        ledger.missed_since = earliest(before);
+        ledger.missed_by_run = earliest(ledger.missed_by_run);
+        ledger.missed_since != before && ledger.missed_since < ledger.complete_at
+    }
+
     fn has_failed(&self) -> bool {
-        lock(&self.failure).is_some()
+        let is_gone = lock(&self.ledger).gone.is_some();
+        is_gone || lock(&self.failure).is_some()
     }
 
     /// Returns whether the target's disk is present. A friend counts as unplugged from a failed run until the next

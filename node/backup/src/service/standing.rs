@@ -120,18 +120,21 @@ impl OwnBackup {
         let partners = Vec::from_iter(all.iter().copied().filter(|other| self.takes_turns_with(other)));
         let complete_at = self.complete_at();
         let behind_at = self.behind_at(&partners);
+        let gone = lock(&self.ledger).gone.clone().map(BackupError::Gone);
         let failure = match lock(&self.failure).clone() {
             Some(BackupError::OtherRepository(_) | BackupError::NoConfig(_)) if !partners.is_empty() => {
                 Some(BackupError::NotPluggedIn(format!("the disk of {}", self.name)))
             }
-            failure => failure,
+            Some(lasting) if !lasting.may_pass() => Some(lasting),
+            passing if partners.is_empty() => gone.or(passing),
+            passing => passing,
         };
         let ledger = lock(&self.ledger);
         let target = self.settings.target.to_string();
         let is_overdue = |since: u64| ledger.ran_at > Some(since.saturating_add(MAX_UNCHECKED_SECONDS));
         BackupStanding {
             name: self.name.clone(),
-            complete_at,
+            complete_at: complete_at.map(|at| at.min(ledger.missed_since.unwrap_or(at))),
             unsaved: ledger.unsaved.clone(),
             checked_at: ledger.checked_at,
             behind_at,

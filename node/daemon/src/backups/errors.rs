@@ -130,6 +130,7 @@ impl From<BackupError> for Error {
             | BackupError::PasswordChanged(_)
             | BackupError::NoConfig(_)
             | BackupError::OtherRepository(_)
+            | BackupError::Gone(_)
             | BackupError::Unreachable { .. }
             | BackupError::LockLost
             | BackupError::Record { .. }

@@ -36,7 +36,7 @@ pub struct BackupLine {
     pub label: String,
     /// Peer id of the machine that writes the backup.
     pub peer_id: String,
-    /// Start time of the last complete run; `null` if there has been none.
+    /// Time up to which the backup has every change; `null` if no run has been complete.
     pub complete_as_of: Option<String>,
     /// When the backup last passed a check; `null` if it never has.
     pub checked: Option<String>,

@@ -269,6 +269,7 @@ async fn a_full_quota_warns_and_then_refuses_until_it_is_raised() {
     add_random(&owner, "sequel", 2, 2 * MIB).await;
     assert_refused(&mut owner, "backup run next-door", "used up").await;
     assert!(kept(&keeper).await.used <= 8 * MIB);
+    assert_eq!(report(&mut owner, "backup").await["quota"]["used"], kept(&keeper).await.used);
     run(&mut owner, NAS, "backup verify next-door").await;
 
     let asked = Notify::new();
@@ -317,6 +318,57 @@ async fn the_directory_can_be_moved_or_replaced() {
     assert_refused(&mut owner, "backup run next-door", "backup rm next-door").await;
     run(&mut owner, NAS, "backup rm next-door").await;
     back_up(&mut owner, &code, "").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_is_gone_stays_failed_while_the_friend_is_offline() {
+    let mut owner = with_docs(1).await;
+    let mut keeper = Household::found_next_door(2).await;
+    let [old, new] = ["old", "new"].map(|name| keeper.machines.home(NAS, name));
+    fs::create_dir_all(&old).expect("a disk");
+    back_up(&mut owner, &offer(&mut keeper, "--size 100M --dir ~/old").await, "--every 30d").await;
+    fs::remove_dir_all(old).expect("it is there");
+    fs::create_dir(new).expect("a new disk");
+    offer(&mut keeper, "--dir ~/new").await;
+    assert_refused(&mut owner, "backup run next-door", "no restic repository").await;
+
+    keeper.machines.kill(NAS).await;
+    assert_refused(&mut owner, "backup run next-door", "cannot be used now").await;
+    assert_eq!(report(&mut owner, "backup").await["state"], "failed");
+    owner.restart_with(NAS, |_| ()).await;
+    assert_eq!(report(&mut owner, "backup").await["state"], "failed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keeper_is_not_drained_while_it_has_a_backup() {
+    let mut owner = with_docs(1).await;
+    let mut keeper = Household::found_next_door(2).await;
+    keeper.join(NAS).await;
+    back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "").await;
+    assert_refused(&mut keeper, "drain", "backup of neighbours").await;
+    run(&mut keeper, NAS, "friend rm neighbours --yes").await;
+    run(&mut keeper, NAS, "drain").await;
+}
+
+#[test]
+fn a_backup_is_not_complete_as_of_a_time_after_a_save_that_it_lacks() {
+    with_date(async |date| {
+        let mut owner = with_docs(2).await;
+        let mut keeper = Household::found_next_door(2).await;
+        back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "--every 30d").await;
+        owner.machines.move_to(DESK, 1);
+        sleep(MOMENT).await;
+        owner.write(DESK, "thesis", "written on a train");
+        let _alone = try_run(&mut owner, DESK, "add ~/thesis --name thesis").await;
+        let saved = rfc3339_in(Duration::ZERO);
+        pass_days(date, 1).await;
+        run(&mut owner, NAS, "backup run next-door").await;
+        owner.machines.move_to(DESK, 0);
+        owner.wait_for_file("thesis", "written on a train").await;
+        assert!(text(&report(&mut owner, "backup").await["complete_as_of"]) <= saved);
+        run(&mut owner, NAS, "backup run next-door").await;
+        assert!(text(&report(&mut owner, "backup").await["complete_as_of"]) > saved);
+    });
 }
 
 #[test]

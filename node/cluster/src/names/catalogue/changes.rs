@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::{PeerId, catalogue::Publication};
 use tokio::sync::broadcast;
 
 use super::{
@@ -55,6 +55,43 @@ pub enum LiveChange {
     Added(Publication),
     /// The publication is no longer live.
     Dropped(Publication),
+}
+
+/// The versions that arrive from other machines. A late one shows that this machine's catalogue has been incomplete
+/// since the version was saved.
+#[derive(Debug)]
+pub struct VersionArrivals {
+    live: broadcast::Receiver<LiveChange>,
+    local: PeerId,
+}
+
+impl VersionArrivals {
+    fn accept(&self, change: LiveChange) -> Option<Publication> {
+        let LiveChange::Added(version) = change else { return None };
+        let is_copy = version.lineage.snapshot_of.is_some() || version.lineage.revision.is_some();
+        (version.publisher != self.local && version.is_content() && !is_copy).then_some(version)
+    }
+
+    /// Waits for the next version, or returns `None` once the catalogue is dropped. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Publication> {
+        loop {
+            match self.live.recv().await.map(|change| self.accept(change)) {
+                Ok(Some(version)) => return Some(version),
+                Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => {}
+                Err(broadcast::error::RecvError::Closed) => return None,
+            }
+        }
+    }
+
+    /// Returns when the oldest version that has arrived since the last call was saved, in Unix seconds.
+    pub fn take_oldest(&mut self) -> Option<u64> {
+        let mut times = Vec::new();
+        while !self.live.is_empty() {
+            let version = self.live.try_recv().ok().and_then(|change| self.accept(change));
+            times.extend(version.map(|version| version.time_milliseconds / 1000));
+        }
+        times.into_iter().min()
+    }
 }
 
 /// An error from replaying changes since a position.
@@ -109,6 +146,11 @@ impl Catalogue {
     /// receiver loses the oldest changes, gets an error, and must then rescan [`live_pages`](Self::live_pages).
     pub fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
         self.ledger.live.subscribe()
+    }
+
+    /// Subscribes to the versions that arrive from other machines.
+    pub fn arrivals(&self) -> VersionArrivals {
+        VersionArrivals { live: self.subscribe_live(), local: self.ledger.local() }
     }
 }
 
