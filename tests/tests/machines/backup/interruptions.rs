@@ -187,8 +187,9 @@ fn killed_runs() -> Result<(), String> {
 }
 
 fn killed_erasures() -> Result<(), String> {
-    let (mut home, server) = start();
     for number in 1.. {
+        // Each snapshot adds requests to an erasure, so with one repository the kills would never reach the last one.
+        let (mut home, server) = start();
         home.shell(&format!("echo {number} >files/count; echo secret-{number} >files/passport"));
         for line in ["add --name files files", "backup run usb"] {
             home.run(line).ok();
@@ -201,13 +202,13 @@ fn killed_erasures() -> Result<(), String> {
         });
         assert_eq!(snapshots(&home, "served").len(), before + 1, "request {number}");
         assert_eq!(restored_count(&home), number);
+        assert!(!super::erase::decrypted(&home, "served").contains("secret-"), "request {number}");
         if !is_killed {
             assert!(number > 8, "an erasure has only {number} requests");
+            judge(&home, "served");
             break;
         }
     }
-    assert!(!super::erase::decrypted(&home, "served").contains("secret-"));
-    judge(&home, "served");
     Ok(())
 }
 

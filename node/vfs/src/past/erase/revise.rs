@@ -32,7 +32,11 @@ impl Past<'_> {
     /// `neighbour` is an earlier copy that the manifest can be derived from.
     async fn revised(&self, tainted: &TaintedVersion, neighbour: Option<&Publication>) -> Result<RevisedVersion> {
         let old = &tainted.kept;
-        let tree = self.fs.open_version(old.clone())?;
+        let mut tree = self.fs.open_version(old.clone())?;
+        if !tainted.is_trash() {
+            // Use counts are cached by name, so under its own name a snapshot would be counted from scratch.
+            tree.name.clone_from(&tainted.name);
+        }
         let start = TreeRoots { content: tree.root(), attributes: attribute_root(old) };
         let edits = tainted.entries.iter().map(|entry| TreeEdit::Remove { path: entry.place.clone() }).collect();
         let (nodes, roots) = self.fs.edit_tree(self.fs.nodes(&tree), Some(start), edits).await?;
