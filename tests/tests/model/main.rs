@@ -222,6 +222,15 @@ fn seeds_that_found_a_fault() {
     }
 }
 
+/// With this seed, `pi` does not store the folder's root, and so cannot publish the deletion until it is back.
+#[test]
+fn a_write_waits_for_a_directory_that_is_offline() {
+    let trace = steps::parse("nas add docs/a; pi drive-delete docs/a hurried; pi offline");
+    if let Err(report) = check(3, trace, FinalRemoval::ThroughTrash) {
+        panic!("\n{report}");
+    }
+}
+
 /// Regression seeds. Two machines' versions with one number had the erased file, and the trash renamed one of them.
 #[test]
 #[ignore = "run by .ci/run"]

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
-    FsError, Result, View,
+    Fs, FsError, Result, View,
     claim::{LOCK_CLAIM, LateWrites},
     database::keep_databases_whole,
     side_effects::has_only_side_effects,
@@ -49,6 +49,17 @@ pub(crate) enum EditSource<'a> {
 }
 
 impl<'a> EditSource<'a> {
+    /// Fails if a journalled write could not be tried because its directory is on an offline machine. It must then stay
+    /// in the journal, rather than count as one that no longer applies.
+    pub(crate) fn check_tried(self, fs: &Fs, placed: &[Result<Placed>]) -> Result<()> {
+        let is_absent = |why: &&FsError| matches!(why, FsError::Read(ReadError::Missing { .. })) && !fs.is_lost(why);
+        let mut failures = placed.iter().filter_map(|placed| placed.as_ref().err());
+        match (self, failures.find(is_absent)) {
+            (Self::Journal(..), Some(why)) => Err(why.clone()),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn device(self) -> Option<&'a str> {
         match self {
             Self::Command(CommandOrigin { device, .. }) | Self::Journal(_, device) => device,
@@ -257,6 +268,7 @@ impl Volume {
         }
         let groups = &source.extend(&View::of(fs, tree.clone()), &fs.nodes(&tree), groups, &mut admitted).await;
         let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
+        source.check_tried(fs, &placed)?;
         let (nodes, attributes) = fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed).await?;
         let roots = TreeRoots { content: root, attributes };
         let head = Box::new(tree.head.clone());

@@ -54,6 +54,7 @@ impl Volume {
         let applied: Vec<_> =
             groups.iter().map(|group| if is_journal { acknowledged(group) } else { group.clone() }).collect();
         let (nodes, root, placed) = apply_groups(&commit.nodes, seen.root(), &applied, admitted).await?;
+        source.check_tried(&self.fs, &placed)?;
         commit.nodes = nodes;
         let done = groups.iter().zip(&placed).filter(|(_, placed)| placed.is_ok()).flat_map(|(group, _)| group);
         let author = commit.author_of(done.cloned().collect(), &seen).await?;
