@@ -155,14 +155,11 @@ impl TwoWayState {
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
     // Serialisation fails only for a sequence of unknown length, which these types do not contain.
-    postcard::to_allocvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, InvalidState> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        _ => Err(InvalidState::Encoding),
-    }
+    postcard::from_bytes_exact(bytes).map_err(|_| InvalidState::Encoding)
 }
 
 impl Serialize for ChildLink {

@@ -51,8 +51,9 @@ struct PackedFile<'a> {
     minor: Option<MinorMark>,
 }
 
-fn append(encoded: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, encoded).expect("only a sequence of unknown length fails")
+fn append(mut encoded: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, &mut encoded).expect("only a sequence of unknown length fails");
+    encoded
 }
 
 /// Hashes a name that starts with a dot to one of 64 bits, and returns 0 for any other name.

@@ -114,7 +114,7 @@ pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 
 /// Writes a message without flushing.
 pub(crate) async fn send_message(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
-    let bytes = postcard::to_allocvec(message).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(message).map_err(io::Error::other)?;
     let length = u8::try_from(bytes.len()).map_err(io::Error::other)?;
     send_bytes(stream, &[&[length], &bytes[..]].concat()).await
 }

@@ -80,7 +80,7 @@ pub(crate) enum MountRequest {
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     // Encoding can only fail for a sequence of unknown length, which no message contains.
-    postcard::to_allocvec(value).unwrap_or_default().into()
+    postcard::to_vec(value).unwrap_or_default().into()
 }
 
 async fn queue_frame(stream: &mut MountConnection, kind: u8, pieces: &[Bytes]) -> io::Result<()> {

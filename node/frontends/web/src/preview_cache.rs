@@ -94,7 +94,7 @@ impl PreviewSlot {
     }
 
     pub(crate) async fn save(&self, node: &LocalNode, value: &impl Serialize) {
-        if let Ok(item) = postcard::to_allocvec(value) {
+        if let Ok(item) = postcard::to_vec(value) {
             self.write(node, &item).await;
         }
     }

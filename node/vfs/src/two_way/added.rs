@@ -25,7 +25,7 @@ use crate::{
 const ADDED: LocalStateFile<Vec<SealedBlocks>> = LocalStateFile::new(
     "added",
     RecordPurpose { what: "the files of an added folder", loss: "may cause conflicts at the next add of that folder" },
-    |groups| postcard::to_allocvec(groups).ok(),
+    |groups| postcard::to_vec(groups).ok(),
     |bytes| postcard::from_bytes(bytes).ok(),
 );
 pub(crate) const FORMATS: StoredFormats = &[&ADDED];

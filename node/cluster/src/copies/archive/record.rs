@@ -71,7 +71,7 @@ impl ArchiveRecord {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("what was signed can be encoded").into()
+        postcard::to_vec(self).expect("what was signed can be encoded").into()
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {

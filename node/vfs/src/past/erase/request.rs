@@ -138,7 +138,7 @@ pub struct UnfinishedErasure {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain data can be encoded")
+    postcard::to_vec(value).expect("plain data can be encoded")
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

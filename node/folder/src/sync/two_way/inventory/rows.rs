@@ -92,7 +92,7 @@ fn head_of(file: &InventoryFile) -> io::Result<InventoryHead> {
 
 impl InventoryStorage {
     pub(crate) fn set_row(&mut self, key: Vec<u8>, value: Option<&impl Serialize>) {
-        let encode = |value| postcard::to_allocvec(value).expect("only a sequence of unknown length fails");
+        let encode = |value| postcard::to_vec(value).expect("only a sequence of unknown length fails");
         self.unsaved.insert(key, value.map(encode));
     }
 
