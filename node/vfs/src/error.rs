@@ -151,6 +151,18 @@ impl FsError {
         matches!(self, Self::Read(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NotCidOrName(_)))
     }
 
+    /// Returns whether the cause lies in the machines, so that the same operation on the same content may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        use ReadError::{Missing, NoSpace, Stopped, Store, Unfinished};
+        matches!(
+            self,
+            Self::Read(Missing { .. } | Store { .. } | NoSpace { .. } | Stopped(_) | Unfinished(_))
+                | Self::Unanswered(_)
+                | Self::Store(_)
+                | Self::Blocking(_)
+        )
+    }
+
     /// Returns whether a write failed for lack of space, here or on the other machines.
     pub fn is_out_of_space(&self) -> bool {
         matches!(

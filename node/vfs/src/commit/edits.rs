@@ -49,12 +49,12 @@ pub(crate) enum EditSource<'a> {
 }
 
 impl<'a> EditSource<'a> {
-    /// Fails if a journalled write could not be tried because its directory is on an offline machine. It must then stay
+    /// Fails if a journalled write could not be tried because its directory cannot be read for now. It must then stay
     /// in the journal, rather than count as one that no longer applies.
     pub(crate) fn check_tried(self, fs: &Fs, placed: &[Result<Placed>]) -> Result<()> {
-        let is_absent = |why: &&FsError| matches!(why, FsError::Read(ReadError::Missing { .. })) && !fs.is_lost(why);
+        let is_untried = |why: &&FsError| why.is_temporary() && !fs.is_lost(why);
         let mut failures = placed.iter().filter_map(|placed| placed.as_ref().err());
-        match (self, failures.find(is_absent)) {
+        match (self, failures.find(is_untried)) {
             (Self::Journal(..), Some(why)) => Err(why.clone()),
             _ => Ok(()),
         }
