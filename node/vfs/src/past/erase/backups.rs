@@ -1,13 +1,15 @@
 //! Describes an erasure to this machine's backups, and tells the user of the copies that only a backup has.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, future::ready};
 
+use futures::{StreamExt as _, stream};
 use p2p_node_util::{boxed, plain_text::composed, wording::first_few};
 use p2p_protocol::{PeerId, catalogue::Publication};
 
 use super::{EntryMark, ErasedPaths, SaltedHash, scope::ErasureScope};
 use crate::{
     FsNotice, Past, Result,
+    past::CONCURRENT_VERSIONS,
     tree::{TreePath, join_path},
 };
 
@@ -63,13 +65,12 @@ impl Past<'_> {
         let name = erasure.scope.0[0].name.clone();
         let versions = self.keepers_of(&name);
         let mut unknown = Vec::new();
-        'paths: for path in paths {
-            for version in &versions {
-                if self.has_erased_content(erasure, version, &path).await.unwrap_or(false) {
-                    continue 'paths;
-                }
+        for path in paths {
+            let searches = Vec::from_iter(versions.iter().map(|of| self.has_erased_content(erasure, of, &path)));
+            let outcomes = stream::iter(searches).buffer_unordered(CONCURRENT_VERSIONS);
+            if !outcomes.any(|has_it| ready(has_it.unwrap_or(false))).await {
+                unknown.push(join_path(&name, &path));
             }
-            unknown.push(join_path(&name, &path));
         }
         if !unknown.is_empty() {
             let listed = first_few(&unknown, MAX_NAMED);
