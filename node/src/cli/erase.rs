@@ -142,7 +142,7 @@ fn describe(report: &EraseReport) -> Vec<String> {
         }
     }
     if !report.searched_all {
-        lines.push("Not all folders could be searched for files with the same content.".to_owned());
+        lines.push("The search for files with the same content is incomplete.".to_owned());
     }
     lines.push("This cannot be undone. If the file held a password or a key, change it.".to_owned());
     lines.iter().map(|line| text::escape(line)).collect()

@@ -11,6 +11,7 @@ use crate::{
     advice::{run, try_run},
     household::{DESK, GRACE, Household, NAS, PI, until},
     machines::{LAPTOP, Machine, label},
+    rescue::lose,
 };
 
 const SECRET: &str = "passport number 7731";
@@ -281,6 +282,20 @@ async fn the_edited_files_of_an_erased_subfolder_are_not_named_as_copies() {
     }
     let report = home.on(NAS).erase("docs/private").await.expect("it begins");
     assert_eq!(report.related, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_search_for_copies_of_an_unreadable_file_is_incomplete() {
+    let home = household(1).await;
+    home.save(NAS, "docs", "first").await;
+    home.put(NAS, "docs/passport", SECRET).await;
+    let searched_all = async || {
+        let request = serde_json::json!({ "reference": "docs/passport" });
+        home.on(NAS).command::<ErasePreviewRequest>(request).await.expect("a preview").remove(0).searched_all
+    };
+    assert!(searched_all().await);
+    lose(&home, home.stat(NAS, "docs/passport").await.0).await;
+    assert!(!searched_all().await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,7 +27,7 @@ fn write_photos(home: &Household, machine: Machine) {
     }
 }
 
-async fn lose(home: &Household, chunks: impl IntoIterator<Item = String>) {
+pub async fn lose(home: &Household, chunks: impl IntoIterator<Item = String>) {
     let hashes = chunks.into_iter().map(|cid| cid.parse::<Cid>().expect("a CID").hash).collect();
     assert!(home.machines.store(NAS).remove(hashes).await.expect("the store works").chunks > 0);
 }

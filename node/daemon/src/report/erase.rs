@@ -29,7 +29,7 @@ pub struct EraseReport {
     pub same_content: Vec<String>,
     /// Other paths that have had the same content or may hold a draft of it, and are not erased.
     pub related: Vec<String>,
-    /// Whether every folder could be searched for `same_content` and `related`.
+    /// Whether the content could be read, and every folder searched for `same_content` and `related`.
     pub searched_all: bool,
     /// CIDs of this machine's pins that keep the content.
     pub pins: Vec<String>,

@@ -60,7 +60,7 @@ function describe({ paths: [path = 'the file', ...formerPaths], versions, curren
     listing('These current files have the same content, and stay', plan.same_content),
     listing('Not erased, but may hold a copy, perhaps only in history (erasing one deletes its current file too)',
       plan.related),
-    plan.searched_all ? null : h('p', {}, 'Not all folders could be searched for files with the same content.'),
+    plan.searched_all ? null : h('p', {}, 'The search for files with the same content is incomplete.'),
     plan.revoked_links.length ? h('p', {}, 'Its share links are revoked.') : null,
     plan.pins.length ? h('p', {}, 'A pin keeps the content until you unpin it.') : null,
     listing('Nothing is erased from machines that have left', plan.departed.map((peer) => peerNames([peer]))),

@@ -47,7 +47,7 @@ pub struct ContentSurvey {
     /// References to the other paths that have had that content, or may hold a draft of it. They are not erased,
     /// because they may be unrelated files.
     pub related: BTreeSet<String>,
-    /// Whether some folders could not be searched.
+    /// Whether some folders could not be searched, or some erased content could not be read and so not be searched for.
     pub is_incomplete: bool,
     /// The marks by which backups recognise the erased content under other names.
     pub(super) marks: Vec<EntryMark>,
@@ -88,16 +88,15 @@ impl ErasedFiles {
         self.sizes.keys().next().is_some_and(|smallest| link.tsize >= *smallest)
     }
 
-    /// Returns the marks of the oldest readable contents, which are the likeliest to have had other names.
-    async fn marks(&self) -> Vec<EntryMark> {
+    /// Returns the marks of each of the oldest contents, which are the likeliest to have had other names.
+    async fn marks(&self) -> Vec<Result<[EntryMark; 2]>> {
         let mut files = Vec::new();
         for (size, alike) in &self.sizes {
             files.extend(alike.iter().map(|file| (*size, file)));
         }
         files.sort_by_key(|(size, file)| (file.number, Reverse(*size)));
         files.truncate(MAX_MARKED);
-        let reads = join_all(files.iter().map(|(size, file)| file.nodes.marks_of(file.root, *size))).await;
-        reads.into_iter().filter_map(Result::ok).flatten().collect()
+        join_all(files.iter().map(|(size, file)| file.nodes.marks_of(file.root, *size))).await
     }
 
     /// Returns whether `path` in `folder` is named like an editor's copy of an erased file, or like a conflict copy
@@ -285,6 +284,7 @@ impl Past<'_> {
         let mut files = ErasedFiles::default();
         let mut seen = HashSet::new();
         let mut erased = Vec::new();
+        let mut is_incomplete = false;
         for version in tainted {
             let tree = self.fs.open_version(version.kept.clone())?;
             let nodes = self.fs.nodes(&tree);
@@ -296,8 +296,11 @@ impl Past<'_> {
             let links = Vec::from_iter(version.entries.iter().map(|of| of.link).filter(|of| !seen.contains(&of.cid)));
             for link in &links {
                 let below = entries_below(&nodes, (Vec::new(), *link), |link| seen.contains(&link.cid)).await;
+                is_incomplete |= below.is_err();
                 for (_, link) in below.unwrap_or_default().into_iter().filter(|(_, link)| seen.insert(link.cid)) {
-                    if let Ok(DescribedLink::Entry(file)) = describe_root(&nodes, link).await
+                    let described = describe_root(&nodes, link).await;
+                    is_incomplete |= described.is_err();
+                    if let Ok(DescribedLink::Entry(file)) = described
                         && file.size > 0
                         && files.ids.insert(file.id)
                     {
@@ -321,7 +324,7 @@ impl Past<'_> {
             files: &files,
             budget: MAX_EXAMINED,
             kept: ChunkTally::default(),
-            survey: ContentSurvey::default(),
+            survey: ContentSurvey { is_incomplete, ..ContentSurvey::default() },
         };
         for folder in folders {
             let name = folder.name.clone().unwrap_or_else(|| folder.root.to_string());
@@ -329,7 +332,12 @@ impl Past<'_> {
         }
 
         let TwinSearch { kept, mut survey, .. } = search;
-        survey.marks = files.marks().await;
+        for marks in files.marks().await {
+            match marks {
+                Ok(marks) => survey.marks.extend(marks),
+                Err(_) => survey.is_incomplete = true,
+            }
+        }
         for twin in &survey.twins {
             survey.related.remove(twin);
         }
