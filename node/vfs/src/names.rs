@@ -204,7 +204,7 @@ impl Fs {
     }
 
     /// Subscribes to the versions that arrive from other machines.
-    pub fn arrivals(&self) -> p2p_node_cluster::names::catalogue::VersionArrivals {
+    pub fn arrivals(&self) -> std::sync::Arc<p2p_node_cluster::names::catalogue::VersionArrivals> {
         self.deps.catalogue.arrivals()
     }
 

@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use p2p_node_cluster::names::catalogue::VersionArrivals;
 use p2p_node_util::{
     lock,
     worker::{NextRound, ProgressGauge, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
 };
-use p2p_protocol::catalogue::Publication;
 use tokio::{
     sync::oneshot,
     task::spawn_blocking,
@@ -46,11 +46,11 @@ pub(super) fn start(backup: Arc<OwnBackup>) {
     let mut polls = interval(POLL_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let tasks = backup.deps.tasks.clone();
-    let mut arrivals = backup.deps.fs.arrivals();
+    let arrivals = backup.deps.fs.arrivals();
     let watcher = backup.clone();
     drop(tasks.task(async move {
-        while let Some(Some(version)) = watcher.ended.run_until_cancelled(arrivals.next()).await {
-            if watcher.note_arrival(&version) {
+        while watcher.ended.run_until_cancelled(arrivals.wait()).await.is_some() {
+            if watcher.note_arrivals(&arrivals) {
                 let backup = watcher.clone();
                 let _stopping = spawn_blocking(move || backup.save_ledger()).await;
             }
@@ -114,16 +114,15 @@ impl Worker for BackupSchedule {
 }
 
 impl OwnBackup {
-    /// Records that the backup lacks `version`, so that it is not called complete as of a later time. Returns whether
-    /// that has moved the time back, so that the ledger must be saved.
-    fn note_arrival(&self, version: &Publication) -> bool {
-        let saved_at = version.time_milliseconds / 1000;
-        let earliest = |known: Option<u64>| Some(known.map_or(saved_at, |known| known.min(saved_at)));
+    /// Records that the backup lacks the new versions, so that it is not called complete as of a later time. Returns
+    /// whether that has moved the time back, so that the ledger must be saved.
+    fn note_arrivals(&self, arrivals: &VersionArrivals) -> bool {
         let mut ledger = lock(&self.ledger);
-        let is_chosen = version.name.as_ref().is_some_and(|name| ledger.chosen_names.contains(name));
-        if !is_chosen && !self.settings.only.is_empty() {
-            return false;
-        }
+        let is_chosen = |name: Option<&String>| {
+            self.settings.only.is_empty() || name.is_some_and(|name| ledger.chosen_names.contains(name))
+        };
+        let Some(saved_at) = arrivals.take_oldest(is_chosen) else { return false };
+        let earliest = |known: Option<u64>| Some(known.map_or(saved_at, |known| known.min(saved_at)));
         let before = ledger.missed_since;
         ledger.missed_since = earliest(before);
         ledger.missed_by_run = earliest(ledger.missed_by_run);

@@ -3,12 +3,16 @@
 //! Every change that this node accepts gets the next position, which is saved in the publication's record. Past changes
 //! are replayed from the log in order of arrival, omitting publications that have since been superseded.
 
-use std::collections::VecDeque;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex},
+};
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_protocol::{PeerId, catalogue::Publication};
-use tokio::sync::broadcast;
+use p2p_node_util::lock;
+use p2p_protocol::catalogue::Publication;
+use tokio::sync::{Notify, broadcast};
 
 use super::{
     Catalogue,
@@ -58,39 +62,34 @@ pub enum LiveChange {
 }
 
 /// The versions that arrive from other machines. A late one shows that this machine's catalogue has been incomplete
-/// since the version was saved.
-#[derive(Debug)]
+/// since the version was saved. Only one time is kept for each name, so a slow subscriber loses nothing in a burst.
+#[derive(Default, Debug)]
 pub struct VersionArrivals {
-    live: broadcast::Receiver<LiveChange>,
-    local: PeerId,
+    /// For each name, when the oldest of its new versions was saved, in Unix seconds. `None` is unnamed content.
+    oldest: Mutex<BTreeMap<Option<String>, u64>>,
+    arrived: Notify,
 }
 
 impl VersionArrivals {
-    fn accept(&self, change: LiveChange) -> Option<Publication> {
-        let LiveChange::Added(version) = change else { return None };
+    pub(super) fn note(&self, version: &Publication) {
         let is_copy = version.lineage.snapshot_of.is_some() || version.lineage.revision.is_some();
-        (version.publisher != self.local && version.is_content() && !is_copy).then_some(version)
-    }
-
-    /// Waits for the next version, or returns `None` once the catalogue is dropped. Cancel-safe.
-    pub async fn next(&mut self) -> Option<Publication> {
-        loop {
-            match self.live.recv().await.map(|change| self.accept(change)) {
-                Ok(Some(version)) => return Some(version),
-                Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => {}
-                Err(broadcast::error::RecvError::Closed) => return None,
-            }
+        if version.is_content() && !is_copy {
+            let saved_at = version.time_milliseconds / 1000;
+            lock(&self.oldest).entry(version.name.clone()).and_modify(|at| *at = saved_at.min(*at)).or_insert(saved_at);
+            self.arrived.notify_one();
         }
     }
 
-    /// Returns when the oldest version that has arrived since the last call was saved, in Unix seconds.
-    pub fn take_oldest(&mut self) -> Option<u64> {
-        let mut times = Vec::new();
-        while !self.live.is_empty() {
-            let version = self.live.try_recv().ok().and_then(|change| self.accept(change));
-            times.extend(version.map(|version| version.time_milliseconds / 1000));
-        }
-        times.into_iter().min()
+    /// Waits until a version has arrived since the last wait. Supports one waiter.
+    pub async fn wait(&self) {
+        self.arrived.notified().await;
+    }
+
+    /// Returns when the oldest version that has arrived since the last call was saved, in Unix seconds. Versions are
+    /// skipped unless `is_relevant` accepts their name.
+    pub fn take_oldest(&self, is_relevant: impl Fn(Option<&String>) -> bool) -> Option<u64> {
+        let oldest = std::mem::take(&mut *lock(&self.oldest));
+        oldest.into_iter().filter(|(name, _)| is_relevant(name.as_ref())).map(|(_, at)| at).min()
     }
 }
 
@@ -115,7 +114,7 @@ pub enum ReplayError {
 pub struct ChangeStream {
     /// Positions and record keys of the past changes still to deliver, ascending.
     past: VecDeque<(u64, Bytes)>,
-    ledger: std::sync::Arc<Ledger>,
+    ledger: Arc<Ledger>,
     /// Highest position delivered or queued in `past`. Live changes up to it are skipped.
     cursor: u64,
     live: broadcast::Receiver<CatalogueChange>,
@@ -149,8 +148,12 @@ impl Catalogue {
     }
 
     /// Subscribes to the versions that arrive from other machines.
-    pub fn arrivals(&self) -> VersionArrivals {
-        VersionArrivals { live: self.subscribe_live(), local: self.ledger.local() }
+    pub fn arrivals(&self) -> Arc<VersionArrivals> {
+        let arrivals = Arc::new(VersionArrivals::default());
+        let mut subscribers = lock(&self.ledger.arrivals);
+        subscribers.retain(|subscriber| subscriber.strong_count() > 0);
+        subscribers.push(Arc::downgrade(&arrivals));
+        arrivals
     }
 }
 

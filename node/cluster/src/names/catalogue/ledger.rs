@@ -3,7 +3,7 @@
 
 use std::{
     collections::HashSet,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
 };
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use p2p_protocol::{
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 use super::{
-    CatalogueChange, ChangeKind, FirstCatalogueSync, LiveChange, PublishError,
+    CatalogueChange, ChangeKind, FirstCatalogueSync, LiveChange, PublishError, VersionArrivals,
     conflicts::VersionConflicts,
     copy_rules::CopyRules,
     deferred::{DeferredRemovals, is_tombstone},
@@ -75,6 +75,7 @@ pub struct Ledger {
     pub(crate) deferred: DeferredRemovals,
     pub(super) changes: broadcast::Sender<CatalogueChange>,
     pub(super) live: broadcast::Sender<LiveChange>,
+    pub(super) arrivals: Mutex<Vec<Weak<VersionArrivals>>>,
     /// Notified of new publications that gossip may not have spread. Supports one waiter.
     pub(crate) new_publications: Notify,
     /// Whether the catalogue has been synced with all connected peers.
@@ -155,6 +156,7 @@ impl Ledger {
             deferred: DeferredRemovals::default(),
             changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
+            arrivals: Mutex::default(),
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
             first_catalogue_sync: watch::Sender::new(FirstCatalogueSync::NoPeer),
@@ -588,6 +590,11 @@ impl Ledger {
         }
         if outcome.is_accepted() {
             self.copy_rules.on_merged(publication);
+        }
+        if outcome.is_accepted() && publication.publisher != self.local {
+            for subscriber in lock(&self.arrivals).iter().filter_map(Weak::upgrade) {
+                subscriber.note(publication);
+            }
         }
         // A record of the same version is overwritten, so it needs no deletion.
         let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();

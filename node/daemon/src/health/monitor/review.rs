@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
+use p2p_node_cluster::{
+    copies::copy_check::{CopyFindings, WantedCopies, WantedRevision},
+    names::catalogue::VersionArrivals,
+};
 use p2p_node_content::archive::ArchiveService;
 use p2p_node_net::PeerTable;
 use p2p_node_util::{
@@ -146,6 +149,7 @@ struct Reviewer {
     /// The result of the last catalogue read, the catalogue's revision at that read, and the earliest time for the next
     /// read.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
+    arrivals: Arc<VersionArrivals>,
     archives: ArchiveWatch,
     sites: SiteWatch,
     routine: TokenBucket,
@@ -167,6 +171,7 @@ pub(super) fn start(node: &LocalNode) {
         woke_at: now,
         member_list: node.monitor().member_list.changes(),
         wanted: None,
+        arrivals: node.services().catalogue.arrivals(),
         archives: ArchiveWatch::start(node),
         sites: SiteWatch::start(node),
         routine,
@@ -266,6 +271,7 @@ impl Worker for Reviewer {
     async fn round(&mut self) -> RoundOutcome {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         self.note_time(node.monitor());
+        self.note_arrivals(&node);
         self.archives.poll(&node);
         self.sites.poll(&node);
         let has_news = self.news.borrow_and_update().has_changed()
@@ -305,6 +311,16 @@ impl Reviewer {
         let last_look = self.last_look.replace(before);
         if last_look.is_some() && record.note_absence(before, now) {
             self.review_at = Instant::now();
+        }
+    }
+
+    /// Ensures that nothing is called complete as of a time after a save that has only just arrived.
+    fn note_arrivals(&mut self, node: &LocalNode) {
+        let Some(saved_at) = self.arrivals.take_oldest(|_| true) else { return };
+        self.sites.note_arrival(&mut node.monitor().record(), saved_at);
+        // A version arrives only once, so a restart must not bring the later dates back.
+        if self.last_look.is_none_or(|at| saved_at < at) {
+            node.monitor().save_soon();
         }
     }
 

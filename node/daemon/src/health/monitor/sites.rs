@@ -11,10 +11,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::{
-    copies::{site_records::note_stored_at_site, transfer::FAR_RTT},
-    names::catalogue::VersionArrivals,
-};
+use p2p_node_cluster::copies::{site_records::note_stored_at_site, transfer::FAR_RTT};
 use p2p_node_content::archive::ShortfallCounter;
 use p2p_protocol::{
     PeerId,
@@ -144,7 +141,6 @@ impl MonitorRecord {
 pub(super) struct SiteWatch {
     /// The recent fingerprints of the catalogue, each with the last time at which it was seen, newest first.
     fingerprints: VecDeque<([u8; 16], u64)>,
-    arrivals: VersionArrivals,
     /// The epoch of each connection that was measured to be local and fast. Load may slow it down later.
     fast_epochs: BTreeMap<PeerId, u64>,
     is_behind: watch::Sender<bool>,
@@ -158,7 +154,6 @@ impl SiteWatch {
         let (is_behind, watched) = watch::channel(false);
         Self {
             fingerprints: VecDeque::new(),
-            arrivals: node.services().catalogue.arrivals(),
             fast_epochs: BTreeMap::new(),
             is_behind,
             behind_since: Instant::now(),
@@ -167,17 +162,18 @@ impl SiteWatch {
         }
     }
 
+    /// Moves the dates back to `saved_at`, because the earlier catalogues lack a version that was saved then.
+    pub(super) fn note_arrival(&mut self, record: &mut MonitorRecord, saved_at: u64) {
+        let sightings = record.sites.sightings.values_mut().map(|sighting| &mut sighting.at);
+        for at in self.fingerprints.iter_mut().map(|(_, at)| at).chain(sightings) {
+            *at = saved_at.min(*at);
+        }
+    }
+
     /// Dates the machines' completions, and notes which machines are neighbours. Causes no I/O.
     pub(super) fn poll(&mut self, node: &LocalNode) {
         let services = node.services();
         let mut record = node.monitor().record();
-        // The earlier catalogues lack a version that a laptop has brought home, although they were seen after its save.
-        if let Some(saved_at) = self.arrivals.take_oldest() {
-            let sightings = record.sites.sightings.values_mut().map(|sighting| &mut sighting.at);
-            for at in self.fingerprints.iter_mut().map(|(_, at)| at).chain(sightings) {
-                *at = saved_at.min(*at);
-            }
-        }
         if !services.locate.has_other_site() {
             record.sites.own.neighbours.clear();
             return;

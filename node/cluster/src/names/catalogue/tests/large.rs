@@ -56,6 +56,21 @@ async fn large_catalogue_sync_resumes_after_a_disconnect() {
 }
 
 #[tokio::test]
+async fn oldest_arrival_outlasts_a_burst_of_later_ones() {
+    let fabric = SimulatedNetwork::sparse();
+    let a = node(&fabric, 1).await;
+    let (all, chosen) = (a.catalogue.arrivals(), a.catalogue.arrivals());
+    for number in 1..=2000_u64 {
+        let version = Publication { time_milliseconds: number * 1000, ..publication(3, &number.to_string(), 1) };
+        a.catalogue.ledger.receive(signed(3, NETWORK, version)).await;
+    }
+    a.catalogue.ledger.flushed().await.expect("it is on disk");
+    assert_eq!(all.take_oldest(|_| true), Some(1));
+    assert_eq!(all.take_oldest(|_| true), None);
+    assert_eq!(chosen.take_oldest(|name| name.is_some_and(|name| name == "7")), Some(7));
+}
+
+#[tokio::test]
 async fn small_list_is_sorted_and_omits_superseded_and_removed() {
     let fabric = SimulatedNetwork::sparse();
     let a = node(&fabric, 1).await;
