@@ -8,7 +8,7 @@ use p2p_node::{
     api::commands::{add::AddRequest, drain::DrainRequest, what_if::WhatIfRequest},
     daemon::health::FindingKind,
     net::simulated::LinkProfile,
-    report::SiteReport,
+    report::{SiteReport, rfc3339_in},
     settings::MachineRole,
 };
 use p2p_tests::{nodes::follower::Follower, process::tree::incompressible_text};
@@ -17,6 +17,7 @@ use serde_json::json;
 use tokio::time::{advance, sleep};
 
 use crate::{
+    advice::{try_run, with_date},
     household::{DESK, GRACE, Household, NAS, PI, until},
     machines::{LAPTOP, Machine, NEAR, REPAIR_DELAY},
 };
@@ -55,6 +56,15 @@ impl Household {
 
     async fn wait_until_home_can_be_lost(&self) {
         until("home can be lost", async || self.can_lose(NAS, "home").await).await;
+    }
+
+    /// Returns the time up to which `nas` says that the archive, or else the far site, has everything.
+    async fn far_date(&self, is_archive: bool) -> Option<String> {
+        if is_archive {
+            self.on(NAS).status().await.archives.pop()?.complete_as_of
+        } else {
+            self.site(NAS, "home").await?.as_of
+        }
     }
 
     /// Writes the folder `name`, whose files have `bytes` each and depend on `seed`.
@@ -236,6 +246,38 @@ async fn far_machine_that_is_cut_off_vouches_for_nothing_newer() {
     assert!(!site.can_be_lost && site.as_of.is_some(), "{site:?}");
     sleep(REPAIR_DELAY).await;
     assert_eq!(home.site(LAPTOP, "home").await.expect("it is listed").as_of, site.as_of);
+}
+
+#[test]
+fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() {
+    for is_archive in [false, true] {
+        with_date(async |_| {
+            let mut home = Household::with_cottage(3, 1).await;
+            home.restart_with(LAPTOP, |settings| settings.archive = Some(is_archive)).await;
+            home.save(NAS, "docs", "text").await;
+            home.wait_until_home_can_be_lost().await;
+            home.machines.move_to(DESK, 1);
+            sleep(GRACE).await;
+            home.write(DESK, "thesis", "written on a train");
+            let _alone = try_run(&mut home, DESK, "add ~/thesis --name thesis").await;
+            let saved = rfc3339_in(Duration::ZERO);
+            let is_later = |date: &String| *date > saved;
+            sleep(GRACE).await;
+            until("the dates pass the save", async || home.far_date(is_archive).await.as_ref().is_some_and(is_later))
+                .await;
+
+            home.machines.kill(LAPTOP).await;
+            home.machines.move_to(DESK, 0);
+            let is_capped = async || home.far_date(is_archive).await.is_some_and(|date| date <= saved);
+            until("the date moves back", is_capped).await;
+            let site = home.site(NAS, "home").await.expect("it is listed");
+            assert!(!site.as_of.as_ref().is_some_and(is_later), "{site:?}");
+
+            home.machines.start(LAPTOP).await;
+            until("the dates advance again", async || home.far_date(is_archive).await.as_ref().is_some_and(is_later))
+                .await;
+        });
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,6 +58,10 @@ pub(super) struct ArchiveSighting {
     complete_at: Option<u64>,
     /// While the archive is disconnected, the bytes by which the stored names have grown since it was last complete.
     newer_bytes: u64,
+    /// When the oldest version was saved that has arrived since the archive last had this machine's catalogue. The
+    /// archive may have dated its status report without knowing of that version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missed_since: Option<u64>,
 }
 
 /// An archive, which may be this machine.
@@ -75,7 +79,8 @@ impl KnownArchive {
     }
 
     fn complete_at(&self) -> Option<u64> {
-        self.peer_report.complete_at.max(self.sighting.complete_at)
+        let reported = self.peer_report.complete_at.map(|at| at.min(self.sighting.missed_since.unwrap_or(at)));
+        reported.max(self.sighting.complete_at)
     }
 }
 
@@ -155,6 +160,14 @@ impl ArchiveWatch {
         }
     }
 
+    /// Moves the dates back to `saved_at`, because the archives may lack a version that was saved then.
+    pub(super) fn note_arrival(record: &mut MonitorRecord, saved_at: u64) {
+        for sighting in record.archives.values_mut() {
+            sighting.complete_at = sighting.complete_at.min(Some(saved_at));
+            sighting.missed_since = Some(sighting.missed_since.map_or(saved_at, |at| at.min(saved_at)));
+        }
+    }
+
     /// Records which archives are complete now. Takes only microseconds.
     pub(super) fn poll(&mut self, node: &LocalNode) {
         let is_in_contact = node.services().archive.is_some() && self.is_in_contact(node);
@@ -164,12 +177,14 @@ impl ArchiveWatch {
             record.is_in_contact = is_in_contact;
             known_archives(node, &record)
         };
-        let sighting = |archive: KnownArchive| match archive.is_connected {
-            true if archive.has_catalogue_of(node) => {
-                (archive.peer.to_string(), ArchiveSighting { complete_at: Some(now), newer_bytes: 0 })
-            }
-            true => (archive.peer.to_string(), ArchiveSighting { newer_bytes: 0, ..archive.sighting }),
-            false => (archive.peer.to_string(), archive.sighting),
+        let sighting = |archive: KnownArchive| {
+            let sighting = match (archive.is_connected, archive.has_catalogue_of(node)) {
+                (true, true) => ArchiveSighting { complete_at: Some(now), ..ArchiveSighting::default() },
+                (true, false) => ArchiveSighting { newer_bytes: 0, ..archive.sighting },
+                (false, true) => ArchiveSighting { missed_since: None, ..archive.sighting },
+                (false, false) => archive.sighting,
+            };
+            (archive.peer.to_string(), sighting)
         };
         let sightings = archives.into_iter().map(sighting).collect();
         node.monitor().record().archives = sightings;
