@@ -161,11 +161,11 @@ async fn add_on_a_light_laptop_waits_for_the_far_machine_if_home_has_only_one() 
     home.assert_album(PI, "photos", "photo", 10_000).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn far_machine_that_is_behind_keeps_the_version_that_status_vouches_for() {
+/// Burns the house while the far machine has the first version of `photos`, and only a part of the second.
+async fn burn_during_upload(keep: u64) -> Household {
     let mut home = Household::with_cottage(3, 1).await;
     home.write_album(NAS, "photos", "old", 1000);
-    home.add(NAS, "photos", json!({ "name": "photos", "keep": 1 })).await;
+    home.add(NAS, "photos", json!({ "name": "photos", "keep": keep })).await;
     home.wait_until_home_can_be_lost().await;
 
     // The simulated links all have one speed, so the house gets the new version before the line is opened.
@@ -179,9 +179,30 @@ async fn far_machine_that_is_behind_keeps_the_version_that_status_vouches_for() 
     assert!(!site.can_be_lost && site.as_of.is_some() && site.missing_bytes > MIB, "{site:?}");
 
     home.burn(NAS..LAPTOP).await;
+    home
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_leads_from_a_fire_during_an_upload_to_the_last_complete_version() {
+    let mut home = burn_during_upload(0).await;
+    sleep(REPAIR_DELAY).await;
+    let forget = format!("network forget nas desk pi --recovery-file '{}'", home.machines.recovery_file().display());
+    try_run(&mut home, LAPTOP, &forget).await.expect("they are forgotten");
+    let lost = Follower::new(&mut home.machines, LAPTOP).losing("photos").cure(FindingKind::FilesLost).await;
+    assert!(lost.report.advice[0].contains("restore photos@1"), "{lost:?}");
+    home.assert_album(LAPTOP, "photos", "old", 1000).await;
+    Follower::new(&mut home.machines, LAPTOP).cure(FindingKind::HistoryLost).await;
+    until("nothing is awaited", async || home.on(LAPTOP).status().await.replication.missing == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn far_machine_that_is_behind_keeps_the_version_that_status_vouches_for() {
+    let home = burn_during_upload(1).await;
     home.assert_album(LAPTOP, "photos@1", "old", 1000).await;
     let status = async || json!(home.on(LAPTOP).status().await.safety).to_string();
     until("status names the complete version", async || status().await.contains("photos@1")).await;
+    home.restore(LAPTOP, "photos@1").await;
+    home.assert_album(LAPTOP, "photos", "old", 1000).await;
 }
 
 /// Machines save, stop, fill up and change their site at random. Whenever `status` says that a site can be lost, every

@@ -79,7 +79,20 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         "If that fails because the folder's list of files is also lost",
         [Act::run(RunOn::Any, "rm {}", &[reference])],
     );
-    lost.remedy(store_again(facts, name))
+    let mut repairs = vec![store_again(facts, name)];
+    if let Some(readable) = &name.last_readable {
+        let restore = Act::run(RunOn::Any, "restore {}", &[readable]);
+        repairs.push(
+            Remedy::when("To go back to the last complete version", [restore]).losing("replaces any newer files"),
+        );
+    }
+    // Storing the files again loses less, but the originals are unlikely to have outlasted the machines that saved them.
+    if !has_remaining_publisher(facts, name) {
+        repairs.reverse();
+    }
+    repairs
+        .into_iter()
+        .fold(lost, Finding::remedy)
         .remedy(give_up.losing("deletes that file on all machines"))
         .remedy(remove.losing("moves all its versions to the trash"))
 }
@@ -98,6 +111,11 @@ fn from_backup(facts: &Facts, name: &AilingName) -> Option<Remedy> {
 fn absent_publisher<'a>(facts: &'a Facts, name: &AilingName) -> Option<&'a MachineReport> {
     let mut absent = facts.in_state(&[MachineState::NotStoring]).into_iter().filter(|machine| !machine.connected);
     absent.find(|machine| name.publishers.iter().any(|publisher| publisher.to_string() == machine.peer_id))
+}
+
+fn has_remaining_publisher(facts: &Facts, name: &AilingName) -> bool {
+    let mut members = facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded);
+    members.any(|machine| name.publishers.iter().any(|publisher| publisher.to_string() == machine.peer_id))
 }
 
 fn short(facts: &Facts, name: &AilingName, subject: &str) -> Finding {

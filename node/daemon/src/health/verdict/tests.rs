@@ -268,6 +268,20 @@ fn silence_is_trouble_after_a_week() {
 }
 
 #[test]
+fn restore_is_advised_first_once_the_publishers_are_gone() {
+    for (state, position) in [(Excluded, Some(0)), (Online, Some(1)), (Away, None)] {
+        let mut facts = network(&[Online, state], &[2]);
+        let publisher: PeerId = facts.status.machines[1].peer_id.parse().expect("a peer id");
+        facts.ail(2, NameHealth::Unreadable);
+        let name = &mut facts.counted().names.ailing[0];
+        name.last_readable = Some("k2@1".to_owned());
+        name.publishers.insert(publisher);
+        let advice = names::findings(&facts).remove(0).report.advice;
+        assert_eq!(advice.iter().position(|line| line.contains("restore k2@1")), position, "{advice:?}");
+    }
+}
+
+#[test]
 fn no_finding_hides_another() {
     let mut facts = network(&[Online, Online, Away], &[1, 2, 4]);
     facts.sleep(2, SIX_DAYS_AGO);
