@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_cluster::{
-    copies::archive::HeldVersion,
+    copies::{archive::HeldVersion, site_records::superseded},
     names::catalogue::{now_milliseconds, trash_tree_name},
 };
 use p2p_node_content::inspect::ReadError;
@@ -21,7 +21,7 @@ use p2p_node_util::{
     boxed,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback},
 };
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName};
 use serde::{Deserialize, Serialize};
 
 use crate::{Fs, FsNotice, Past, Result, records::KeyedByName as _};
@@ -64,6 +64,17 @@ pub struct DroppedVersion {
     pub dropped_milliseconds: u64,
     /// When its grace period ends (on an archive, its trash period), assuming that this machine keeps running.
     pub until_milliseconds: u64,
+}
+
+/// Presents a version that has left the catalogue as a snapshot, so that it can be restored although it is not in its
+/// timeline.
+fn as_snapshot(shared: &SharedName, name: &str, old: Publication) -> Option<Publication> {
+    let own_line = if old.lineage.snapshot_of.is_none() { shared.timeline_of(&old) } else { None };
+    let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
+    let line = own_line.or_else(of_publisher)?;
+    let version = number(&old);
+    let lineage = Lineage { origins: line.current().origins(), snapshot_of: Some(version), ..old.lineage.own_part() };
+    Some(Publication { name: Some(name.to_owned()), version, floor: version, lineage, ..old })
 }
 
 fn key_of(name: &str, publication: &[u8]) -> Bytes {
@@ -360,15 +371,7 @@ impl Past<'_> {
             listed.retain(|of| number(&of.version) > 0 && of.version.name != Some(trash_tree_name(&name)));
             let shared = self.fs.writable(&name);
             for dropped in listed {
-                let old = dropped.version;
-                let own_line = if old.lineage.snapshot_of.is_none() { shared.timeline_of(&old) } else { None };
-                let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
-                let Some(line) = own_line.or_else(of_publisher) else { continue };
-                let version = number(&old);
-                // Present the version as a snapshot, so that it can be restored although it is not in its timeline.
-                let lineage =
-                    Lineage { origins: line.current().origins(), snapshot_of: Some(version), ..old.lineage.own_part() };
-                let version = Publication { name: Some(name.clone()), version, floor: version, lineage, ..old };
+                let Some(version) = as_snapshot(&shared, &name, dropped.version) else { continue };
                 found.push(DroppedVersion { version, ..dropped });
             }
         }
@@ -395,6 +398,10 @@ impl Past<'_> {
     pub(crate) fn find_dropped(&self, reference: &str) -> Result<Option<(Publication, Vec<String>)>> {
         let Some(asked) = self.fs.deps.inspect.numbered_path(reference) else { return Ok(None) };
         let mut found: Vec<_> = self.all_dropped(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
+        // A far machine that is behind also keeps the last versions that it completed, and `status` may name one.
+        let shared = self.fs.writable(&asked.name);
+        let kept = superseded(&self.fs.deps.store)?.into_iter().filter(|old| old.name.as_ref() == Some(&asked.name));
+        found.extend(kept.filter_map(|old| as_snapshot(&shared, &asked.name, old)));
         found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
         found.retain(|old| self.fs.may_see(old));
         found.dedup_by_key(|old| old.root);

@@ -86,7 +86,7 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
             Remedy::when("To go back to the last complete version", [restore]).losing("replaces any newer files"),
         );
     }
-    // Storing the files again loses less, but the originals are unlikely to have outlasted the machines that saved them.
+    // Storing the files again loses less, but the originals have probably been lost with their machines.
     if !has_remaining_publisher(facts, name) {
         repairs.reverse();
     }
