@@ -4,6 +4,7 @@
 //! [`vault`], which is the directory, and has its own [`settings`].
 
 mod friend;
+mod removed;
 mod session;
 pub(crate) mod settings;
 mod vault;
@@ -18,6 +19,7 @@ use std::{
 use p2p_node_platform::{create_private_directory, if_found};
 use p2p_node_util::{boxed, io_reason::reason, lock, plain_text::composed, worker::WorkerPlan};
 use p2p_protocol::admission::{FriendCode, FriendTicket, FriendshipSecret, JoinEndpoint, Secret};
+use tokio_util::sync::CancellationToken;
 
 pub use self::vault::rewind::RewindOutcome;
 use self::{
@@ -27,16 +29,16 @@ use self::{
 };
 use crate::{
     error::{BackupError, Result},
-    friendship::{
-        contact::CONTACT_FILE,
-        link::{FriendLink, LinkOptions},
-    },
+    friendship::link::{FriendLink, LinkOptions},
     operations::{
         deps::BackupDeps,
         local_files::{record_error, valid_name},
         place::resolved,
     },
-    storage::files::{RepositoryFile, RepositoryPart, RepositoryStorage as _},
+    storage::{
+        directory::move_file,
+        files::{RepositoryFile, RepositoryPart, RepositoryStorage as _},
+    },
 };
 
 /// Maximum number of friends per machine. Each has a swarm and a port of its own.
@@ -112,6 +114,8 @@ pub struct FriendStanding {
 pub struct FriendService {
     deps: Arc<BackupDeps>,
     friends: Arc<Mutex<BTreeMap<String, Arc<KeptFriend>>>>,
+    /// By port, what ends the wait for the writer of each [`removed`] friend.
+    removed: Arc<Mutex<BTreeMap<u16, CancellationToken>>>,
     /// Held while a friend is added or removed.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -119,7 +123,7 @@ pub struct FriendService {
 impl FriendService {
     /// Loads the friends from the data directory, and starts their swarms. Blocks.
     pub(crate) fn start(deps: Arc<BackupDeps>) -> Self {
-        let service = Self { deps, friends: Arc::default(), changing: Arc::default() };
+        let service = Self { deps, friends: Arc::default(), removed: Arc::default(), changing: Arc::default() };
         if let Err(why) = service.resume_all() {
             service.deps.store.unreadable().add_file(&service.deps.friends_directory(), ALL_FRIENDS, reason(&why));
         }
@@ -135,7 +139,10 @@ impl FriendService {
                 && let Some(settings) =
                     FRIEND_FILE.load_readable(&entry.path().join(FRIEND_FILE.name), self.deps.store.unreadable())
             {
-                self.insert(KeptFriend::new(self.deps.clone(), name, settings), None);
+                match removed::removal_time(&name) {
+                    Some(removed_at) => self.announce_removal(entry.path(), removed_at, settings, None),
+                    None => self.insert(KeptFriend::new(self.deps.clone(), name, settings), None),
+                }
             }
         }
         Ok(())
@@ -199,6 +206,10 @@ impl FriendService {
         options: LinkOptions,
         change: impl FnOnce(&FriendTurn<'_>, &mut FriendSettings) -> Result<()> + Send + 'static,
     ) -> Result<Arc<FriendLink>> {
+        // A removed friend must not keep a forwarded port from its successor.
+        if let Some(waiting) = options.port.and_then(|port| lock(&self.removed).remove(&port)) {
+            waiting.cancel();
+        }
         let service = self.clone();
         let establishing = async move {
             let link = service.deps.links.open_with(&friend.settings().link, &options).await?;
@@ -307,7 +318,10 @@ impl FriendService {
     #[boxed]
     pub async fn remove(&self, name: &str) -> Result<bool> {
         let _changing = self.changing.lock().await;
-        let friends = self.friends.clone();
+        let friend = self.find(name)?;
+        // Hold on to the swarm, so that a connected writer is told at once.
+        let link = self.deps.links.open(&friend.settings().link).await.ok();
+        let service = self.clone();
         let remove = move |turn: &FriendTurn<'_>| {
             // Until a code is claimed, a repository in a directory that the user chose may be anyone's.
             let FriendSettings { writer, directory, .. } = turn.settings();
@@ -318,17 +332,16 @@ impl FriendService {
                     Err(BackupError::NotPluggedIn(_)) => false,
                     destroyed => destroyed.map(|()| true)?,
                 };
-            let record = turn.home().join(FRIEND_FILE.name);
-            fs::remove_file(&record).map_err(|why| record_error(&record, &why))?;
+            let _stays_unless_empty = fs::remove_dir(turn.home().join(DEFAULT_DIRECTORY));
+            let removed_at = turn.deps.fs.running_seconds();
+            let hidden = turn.deps.friends_directory().join(removed::directory_name(removed_at));
+            if_found(move_file(&turn.home(), &hidden)).map_err(|why| record_error(&turn.home(), &why))?;
             turn.ended.cancel();
-            lock(&friends).remove(&turn.name);
-            let _may_have_none = fs::remove_file(turn.home().join(CONTACT_FILE.name));
-            for directory in [turn.home().join(DEFAULT_DIRECTORY), turn.home()] {
-                let _stays_unless_empty = fs::remove_dir(directory);
-            }
+            lock(&service.friends).remove(&turn.name);
+            service.announce_removal(hidden, removed_at, turn.settings(), link);
             Ok(was_there)
         };
-        self.find(name)?.change(remove).await
+        friend.change(remove).await
     }
 }
 

@@ -170,8 +170,7 @@ async fn remove(name: String, yes: bool, client: &ApiClient, output: &mut Printe
     let line = match directory {
         None => format!("This machine no longer relays for {}.", removed.name),
         Some(_) if removed.deleted => format!(
-            "Removed the friend {}, and deleted their backup. Tell them, because their machine sees only that this one \
-             is offline.",
+            "Removed the friend {}, and deleted their backup. Their machine is told if it connects within 30 days.",
             removed.name
         ),
         Some(directory) => {

@@ -22,6 +22,8 @@ const ENTRY_BYTES: usize = 32 + 4;
 /// How long a message or `STEP_BYTES` of a file may take, the same as for a REST server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) const STEP_BYTES: usize = 64 << 10;
+/// Minimum time between two announcements that a friend was removed. It bounds the writer's disk writes.
+pub(crate) const REMOVAL_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct KeeperRequest {

@@ -67,6 +67,11 @@ impl FriendSettings {
         self.writer.as_ref().filter(|writer| !writer.is_suspended)?.peer.parse().ok()
     }
 
+    /// Returns the writer, even if it is suspended.
+    pub(super) fn writer_id(&self) -> Option<PeerId> {
+        self.writer.as_ref()?.peer.parse().ok()
+    }
+
     /// Admits the holder of the writer's code or of the unclaimed one.
     pub(super) fn check_reader(&self, ticket: &FriendTicket) -> Result<(), KeeperRefusal> {
         let mut valid = self.unclaimed.iter().chain(self.writer.iter().map(|writer| &writer.ticket));

@@ -1,14 +1,22 @@
 //! Connects a backup or a restore to the friend who keeps the repository.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
+use futures::AsyncWriteExt as _;
+use libp2p::PeerId;
+use p2p_node_net::{NetError, Stream};
 use p2p_node_util::lock;
 use p2p_protocol::admission::FriendCode;
+use tokio::time::sleep;
 
 use super::{BackupService, own_backup::OwnBackup};
 use crate::{
     error::{BackupError, Result},
-    friendship::link::{FriendLink, LinkOptions},
+    friendship::{
+        link::{FriendLink, LinkOptions},
+        messages::{KeeperReply, REMOVAL_INTERVAL, in_time, receive_message, send_message},
+    },
+    operations::job::BackupJob,
     storage::{friend::SavedKeeper, target::BackupTarget},
 };
 
@@ -58,8 +66,45 @@ pub(super) fn stay_connected(backup: Arc<OwnBackup>, started: Option<Arc<FriendL
     let ended = backup.ended.clone();
     let maintaining = async move {
         if let Some(contact) = &backup.contact {
-            contact.maintain(&backup.deps.links, started, || keeper.link.clone(), |_| async {}).await;
+            let serve = |link| listen_for_removal(backup.clone(), link, keeper.code.keeper);
+            contact.maintain(&backup.deps.links, started, || keeper.link.clone(), serve).await;
         }
     };
     drop(tasks.serve("friendship", ended.run_until_cancelled_owned(maintaining)));
+}
+
+/// Accepts the streams that the `keeper` opens after `friend rm`, until the swarm stops.
+async fn listen_for_removal(backup: Arc<OwnBackup>, link: Arc<FriendLink>, keeper: PeerId) {
+    let mut inbound = loop {
+        match link.network.accept_streams(link.protocol(), 1).await {
+            Ok(inbound) => break inbound,
+            Err(NetError::Stopped) => return,
+            // A backup that is added again shares the swarm with its predecessor, which may still be listening.
+            Err(_) => sleep(REMOVAL_INTERVAL).await,
+        }
+    };
+    while let Some((peer, mut stream)) = inbound.recv().await {
+        if peer == keeper {
+            let _repeated_by_the_keeper = confirm_removal(&backup, &mut stream).await;
+            // The stream stays open meanwhile, because a reset would overtake the confirmation.
+            sleep(REMOVAL_INTERVAL).await;
+        }
+    }
+}
+
+async fn confirm_removal(backup: &Arc<OwnBackup>, stream: &mut Stream) -> io::Result<()> {
+    let message: KeeperReply = in_time(receive_message(stream)).await?;
+    if message != KeeperReply::Missing {
+        return Ok(());
+    }
+    let gone = Some("Your friend has ended the friendship, and no longer keeps this backup".to_owned());
+    lock(&backup.ledger).gone.clone_from(&gone);
+    // Record it again in a job of its own, because a run that is about to succeed would clear it.
+    let record = move |job: &BackupJob| {
+        job.note(|ledger| ledger.gone = gone);
+        Ok(())
+    };
+    backup.job(record).await.map_err(io::Error::other)?;
+    send_message(stream, &KeeperReply::Done).await?;
+    in_time(stream.flush()).await
 }

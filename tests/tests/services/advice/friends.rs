@@ -339,6 +339,35 @@ async fn a_backup_that_is_gone_stays_failed_while_the_friend_is_offline() {
     assert_eq!(report(&mut owner, "backup").await["state"], "failed");
 }
 
+#[test]
+fn the_writer_learns_that_the_keeper_has_removed_the_friend() {
+    with_date(async |date| {
+        // For how many days the writer is offline from before the removal, and whether it is told.
+        for (offline_days, is_told) in [(None, true), (Some(1), true), (Some(31), false)] {
+            let mut owner = with_docs(1).await;
+            let mut keeper = Household::found_next_door(2).await;
+            back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "--every 90d").await;
+            let friends = keeper.on(NAS).library.data_dir().join("friends");
+            if offline_days.is_some() {
+                owner.machines.kill(NAS).await;
+            }
+            run(&mut keeper, NAS, "friend rm neighbours --yes").await;
+            if let Some(days) = offline_days {
+                keeper.restart_with(NAS, |_| ()).await;
+                assert!(keeper.on(NAS).library.friends().list().await.is_empty());
+                assert!(!files_below(&friends).is_empty());
+                pass_days(date, days).await;
+                owner.machines.start(NAS).await;
+            }
+            until("the keeper has forgotten the friend", async || files_below(&friends).is_empty()).await;
+            owner.restart_with(NAS, |_| ()).await;
+            let backup = report(&mut owner, "backup").await;
+            assert_eq!(backup["state"] == "failed", is_told, "{backup}");
+            assert_eq!(backup["problem"].to_string().contains("ended the friendship"), is_told, "{backup}");
+        }
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_keeper_is_not_drained_while_it_has_a_backup() {
     let mut owner = with_docs(1).await;
