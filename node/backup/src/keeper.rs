@@ -329,7 +329,7 @@ impl FriendService {
                 writer.is_none() && directory.is_some() && turn.vault().scan().is_ok_and(|all| !all.is_empty());
             let was_there = !is_foreign
                 && match turn.vault().destroy() {
-                    Err(BackupError::NotPluggedIn(_)) => false,
+                    Err(BackupError::NotPluggedIn(_) | BackupError::NoRepository(_)) => false,
                     destroyed => destroyed.map(|()| true)?,
                 };
             let _stays_unless_empty = fs::remove_dir(turn.home().join(DEFAULT_DIRECTORY));
@@ -368,8 +368,11 @@ fn prepare_directory(turn: &FriendTurn<'_>, chosen: Option<&Path>, may_be_new: b
             vault.check_copy_of(&turn.vault().scan()?, incomplete)?;
         }
     } else if !may_be_new {
-        // The directory is not created again, because its disk may just be unplugged.
-        return vault.storage.list(RepositoryPart::Keys).map(drop);
+        // The directory is not created again if its disk may just be unplugged.
+        match vault.storage.list(RepositoryPart::Keys) {
+            Err(BackupError::NoRepository(_)) => {}
+            listed => return listed.map(drop),
+        }
     }
     // A directory that was seeded from a disk has that disk's filler file.
     if has_repository(&vault) { vault.storage.release_reserve() } else { vault.storage.create() }

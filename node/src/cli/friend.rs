@@ -187,7 +187,7 @@ fn standing(friend: &FriendLine) -> String {
     let FriendLine { name, state, used, size, deleted_bytes, written, port, apart_since, problem, .. } = friend;
     let Some(directory) = &friend.dir else { return format!("{name}: this machine relays, on port {port}.") };
     let mut sentences = vec![match problem {
-        Some(problem) => format!("{name} has {}, but {problem}.", human_size(*size)),
+        Some(problem) => format!("{name} has {}, but cannot use it: {problem}.", human_size(*size)),
         None => format!("{name} uses {} of {} in {directory}.", human_size(*used), human_size(*size)),
     }];
     if *deleted_bytes > 0 {

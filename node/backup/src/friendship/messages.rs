@@ -107,6 +107,8 @@ pub(crate) enum KeeperRefusal {
     Unreadable,
     #[error("your friend's machine cannot use the backup's directory; its log says why")]
     Failed,
+    #[error("the backup's directory has been deleted")]
+    Deleted,
 }
 
 /// Fails unless one step of an exchange ends in time.

@@ -114,7 +114,9 @@ impl KeptFriend {
     }
 
     pub(super) fn vault(&self) -> Vault {
-        Vault::at(&self.directory())
+        let mut vault = Vault::at(&self.directory());
+        vault.storage.is_removable = lock(&self.settings).directory.is_some();
+        vault
     }
 
     /// Returns the totals without accessing the disk.

@@ -58,6 +58,7 @@ impl From<BackupError> for KeeperRefusal {
         match error {
             BackupError::Full { .. } => Self::DiskFull,
             BackupError::NotPluggedIn(_) => Self::Unplugged,
+            BackupError::NoRepository(_) => Self::Deleted,
             BackupError::BadFile { .. } => Self::Unreadable,
             _ => Self::Failed,
         }

@@ -28,11 +28,13 @@ pub(crate) struct DirectoryStorage {
     top: PathBuf,
     /// The name prefix of temporary files. They are in the repository's top directory, which restic does not list.
     temporary: String,
+    /// Whether the disk can be unplugged. If not, a repository that is absent has been deleted.
+    pub(crate) is_removable: bool,
 }
 
 impl DirectoryStorage {
     pub(crate) fn new(top: PathBuf, writer: &str) -> Self {
-        Self { top, temporary: format!(".p2p-node-{writer}-") }
+        Self { top, temporary: format!(".p2p-node-{writer}-"), is_removable: true }
     }
 
     pub(crate) fn path(&self, file: RepositoryFile) -> PathBuf {
@@ -58,8 +60,9 @@ impl DirectoryStorage {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                 BackupError::Refused { target, why: reason(why) }
             }
-            _ if !self.is_present() => BackupError::NotPluggedIn(target),
-            _ => BackupError::Unreachable { target, why: reason(why) },
+            _ if self.is_present() => BackupError::Unreachable { target, why: reason(why) },
+            _ if self.is_removable => BackupError::NotPluggedIn(target),
+            _ => BackupError::NoRepository(target),
         }
     }
 

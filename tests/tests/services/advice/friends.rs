@@ -369,6 +369,24 @@ fn the_writer_learns_that_the_keeper_has_removed_the_friend() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_absent_repository_is_gone_unless_its_disk_can_be_unplugged() {
+    for (options, words, state) in [("", "no restic repository", "failed"), ("--dir ~/disk", "not plugged in", "ok")] {
+        let mut owner = with_docs(1).await;
+        let mut keeper = Household::found_next_door(2).await;
+        fs::create_dir_all(keeper.machines.home(NAS, "disk")).expect("a disk");
+        back_up(&mut owner, &offer(&mut keeper, &format!("--size 100M {options}")).await, "--every 30d").await;
+        fs::remove_dir_all(directory(&keeper).await).expect("it is there");
+        assert!(kept(&keeper).await.problem.is_some_and(|problem| problem.contains(words)));
+        assert_refused(&mut owner, "backup run next-door", words).await;
+        assert_eq!(report(&mut owner, "backup").await["state"], state);
+        if state == "failed" {
+            run(&mut owner, NAS, "backup rm next-door").await;
+            back_up(&mut owner, &offer(&mut keeper, "").await, "").await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_keeper_is_not_drained_while_it_has_a_backup() {
     let mut owner = with_docs(1).await;
     let mut keeper = Household::found_next_door(2).await;

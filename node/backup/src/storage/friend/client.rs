@@ -124,6 +124,7 @@ impl KeeperClient {
             (KeeperRefusal::NotWriter | KeeperRefusal::Exists | KeeperRefusal::Invalid, _) => {
                 BackupError::Refused { target, why }
             }
+            (KeeperRefusal::Deleted, _) => BackupError::NoRepository(target),
             (KeeperRefusal::QuotaFull | KeeperRefusal::DiskFull, _) => BackupError::Full { target, why },
             (KeeperRefusal::Unreadable, KeeperAction::Read { file, .. }) => {
                 BackupError::BadFile { target, file: file.to_string(), why }
