@@ -54,7 +54,7 @@ pub(crate) use self::{
     peer_reports::PeerReport,
     replica_count::count_replicas,
     review::{refresh_own_report, tell_folders},
-    sites::{site_members, site_reports},
+    sites::{backup_surviving, site_members, site_reports},
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{

@@ -170,6 +170,9 @@ pub struct WhatIfReport {
     /// The backups outside the network, which do not count as copies. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupLine>,
+    /// The complete backup outside the lost sites, if any. Loss is then a `warning`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restorable_from: Option<String>,
     /// Summary of the result. Its `level` is `critical` if current files would be lost, `warning` if earlier versions
     /// or unsaved changes would be lost, `unknown` if a specified machine could not be asked, and otherwise `safe`.
     #[serde(default)]

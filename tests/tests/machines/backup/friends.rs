@@ -82,6 +82,8 @@ fn site() -> Result<(), String> {
     owner.run("backup run next-door").ok();
     let sites = owner.node.status()["sites"].clone();
     assert!(sites[0]["problem"].to_string().contains("--trust-site") && sites[1]["name"] == "next-door", "{sites}");
+    let after_a_fire = |owner: &UserHome| owner.node.json(["what-if", "--site", "home"])["safety"].clone();
+    assert_eq!(after_a_fire(&owner)["level"], "critical");
     let options = owner.node.options();
     *options = options.clone().arguments(["--trust-site"]);
     owner.node.restart();
@@ -89,6 +91,8 @@ fn site() -> Result<(), String> {
         let sites = owner.node.status()["sites"].clone();
         check(sites[0]["can_be_lost"] == true, sites)
     });
+    let safety = after_a_fire(&owner);
+    assert!(safety["level"] == "warning" && safety["summary"].to_string().contains("backup next-door"), "{safety}");
     Ok(())
 }
 

@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub(crate) use self::standing::{site_members, site_reports};
+pub(crate) use self::standing::{backup_surviving, site_members, site_reports};
 use super::{MonitorRecord, PeerReport};
 use crate::{
     node::{LocalNode, OwnPlace, Services},

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    health::monitor::{ask_for_report, site_members, site_reports},
+    health::monitor::{ask_for_report, backup_surviving, site_members, site_reports},
     messages::listed,
     report::{UnsavedMachine, WhatIfReport},
 };
@@ -70,6 +70,7 @@ impl NodeStatus<'_> {
             unsaved: unsaved.collect(),
             offers_archive: self.facts(services.copy_check.findings().await).offers_archive(),
             backups,
+            restorable_from: backup_surviving(node, sites),
             safety: None,
         };
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })

@@ -16,7 +16,13 @@ impl WhatIfReport {
     pub fn judge(&self) -> SafetyReport {
         let mut losses = Vec::new();
         if !self.lost.is_empty() {
-            losses.push((Critical, self.loss()));
+            losses.push(match self.restorable() {
+                Some((name, time)) => (
+                    Warning,
+                    format!("{} from the machines, but the backup {name} has everything up to {time}", self.loss()),
+                ),
+                None => (Critical, self.loss()),
+            });
         }
         for UnsavedMachine { machine, folders, .. } in &self.unsaved {
             let folders = Vec::from_iter(folders.iter().filter(|name| !self.lost.contains(name)).cloned());
@@ -51,6 +57,12 @@ impl WhatIfReport {
             verdict.notes.push(offer.to_owned());
         }
         verdict
+    }
+
+    /// Returns the name of the backup that survives the lost sites, and the time up to which it is complete.
+    fn restorable(&self) -> Option<(&str, &str)> {
+        let name = self.restorable_from.as_deref()?;
+        Some((name, self.backups.iter().find(|backup| backup.name == name)?.complete_as_of.as_deref()?))
     }
 
     fn loss(&self) -> String {
@@ -98,6 +110,7 @@ fn backup_note(BackupLine { name, label, shares_disk, complete_as_of, state, .. 
     }
     let standing = match complete_as_of.as_deref().map(super::date_of) {
         _ if *state == BackupState::Damaged => "is damaged".to_owned(),
+        _ if *state == BackupState::Failed => "has failed".to_owned(),
         Some(day) => format!("was complete on {day}"),
         None => "has not completed a run yet".to_owned(),
     };

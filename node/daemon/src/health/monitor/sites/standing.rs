@@ -90,13 +90,7 @@ pub(crate) fn site_reports(node: &LocalNode) -> Vec<SiteReport> {
     if !node.membership().is_private() {
         return Vec::new();
     }
-    let facts = SiteFacts {
-        node,
-        machines: machines(node),
-        archives: archive_reports(node),
-        backups: backup_lines(node),
-        catalogue: (node.fs().unpublished().writes == 0).then(|| node.services().catalogue.fingerprint().0),
-    };
+    let facts = SiteFacts::of(node);
     let storing = facts.machines.iter().filter(|machine| machine.stores && machine.status.stays);
     let sites = storing.map(|machine| machine.status.name.clone());
     let mut sites = Vec::from_iter(BTreeSet::from_iter(sites.chain(facts.backups.iter().filter_map(own_site))));
@@ -104,11 +98,34 @@ pub(crate) fn site_reports(node: &LocalNode) -> Vec<SiteReport> {
     sites.iter().map(|site| facts.report(site)).collect()
 }
 
+/// Returns the name of a backup by which [`site_reports`] would say of each of `sites` that it can be lost.
+pub(crate) fn backup_surviving(node: &LocalNode, sites: &[Site]) -> Option<String> {
+    let facts = SiteFacts::of(node);
+    let survives = |backup: &BackupLine, site: &Site| {
+        facts.contradiction(site).is_none() && facts.backups_outside(site).any(|outside| outside == backup)
+    };
+    let surviving = facts.backups.iter().find(|backup| {
+        facts.backup_evidence(backup).is_some_and(|evidence| evidence.is_current)
+            && sites.iter().all(|site| survives(backup, site))
+    });
+    surviving.filter(|_| !sites.is_empty() && node.membership().is_private()).map(|backup| backup.name.clone())
+}
+
 fn own_site(backup: &BackupLine) -> Option<Site> {
     backup.site.as_ref()?.parse().ok()
 }
 
-impl SiteFacts<'_> {
+impl<'a> SiteFacts<'a> {
+    fn of(node: &'a LocalNode) -> Self {
+        Self {
+            node,
+            machines: machines(node),
+            archives: archive_reports(node),
+            backups: backup_lines(node),
+            catalogue: (node.fs().unpublished().writes == 0).then(|| node.services().catalogue.fingerprint().0),
+        }
+    }
+
     fn report(&self, site: &Site) -> SiteReport {
         let contradiction = self.contradiction(site);
         let mut best = SiteEvidence::default();
@@ -116,7 +133,7 @@ impl SiteFacts<'_> {
             best = self
                 .shares_evidence(site)
                 .chain(self.archives_evidence(site))
-                .chain(self.backups_evidence(site))
+                .chain(self.backups_outside(site).filter_map(|backup| self.backup_evidence(backup)))
                 .fold(best, Ord::max);
         }
         // A site that is out of reach may have versions of which this machine has not heard.
@@ -238,12 +255,11 @@ impl SiteFacts<'_> {
             && self.find(&backup.peer_id).is_none_or(|writer| !writer.status.is_trusted && !writer.status.has_battery)
     }
 
-    fn backups_evidence(&self, site: &Site) -> impl Iterator<Item = SiteEvidence> {
-        self.backups_outside(site).filter(|backup| !self.is_doubted(backup)).filter_map(|backup| {
-            let is_whole = matches!(backup.state, BackupState::Ok | BackupState::Behind) && backup.left_out.is_empty();
-            let as_of = backup.complete_as_of.clone().filter(|_| is_whole && !backup.shares_disk)?;
-            Some(SiteEvidence { is_current: backup.state == BackupState::Ok, as_of: Some(as_of) })
-        })
+    fn backup_evidence(&self, backup: &BackupLine) -> Option<SiteEvidence> {
+        let is_whole = matches!(backup.state, BackupState::Ok | BackupState::Behind) && backup.left_out.is_empty();
+        let as_of =
+            backup.complete_as_of.clone().filter(|_| is_whole && !backup.shares_disk && !self.is_doubted(backup))?;
+        Some(SiteEvidence { is_current: backup.state == BackupState::Ok, as_of: Some(as_of) })
     }
 
     /// Explains why nothing `outside` the site is known to have everything.
