@@ -275,8 +275,8 @@ pub(crate) fn unsaved_dates(
 fn vanished_warning(spares: &[PathBuf]) -> Option<String> {
     let directory = spares.first()?.parent()?.display();
     Some(format!(
-        "{} of the backup's snapshots went missing. Unless restic removed them, copy the files in {directory} into \
-         the backup's `snapshots` folder. `p2p-node backup prune` discards them permanently",
+        "{} of the backup's snapshots went missing. Unless a friend's rewind or restic removed them, copy the files \
+         in {directory} into the backup's `snapshots` folder. `p2p-node backup prune` discards them permanently",
         spares.len()
     ))
 }

@@ -201,7 +201,8 @@ fn a_rewind_undoes_the_deletion_of_everything_after_31_days() {
         assert_refused(&mut owner, "backup run next-door", "rewound").await;
         assert_refused(&mut owner, &format!("backup add next-door {unclaimed}"), "newer code").await;
         back_up(&mut owner, &offer(&mut keeper, "").await, "").await;
-        run(&mut owner, NAS, "backup verify next-door").await;
+        let verified = report(&mut owner, "backup verify next-door").await;
+        assert!(verified["warnings"].to_string().contains("Unless a friend's rewind"), "{verified}");
     });
 }
 

@@ -60,8 +60,11 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
         }
         if backup.lacks_snapshots {
             let summary = format!("Snapshots are missing from the backup {name} on {label}");
-            let give_up = Remedy::when("If restic removed them", [Act::run(this, "backup prune {}", &[name])])
-                .losing("discards them permanently and deletes old snapshots and snapshots of removed folders");
+            let give_up = Remedy::when(
+                "If a friend's rewind or restic removed them",
+                [Act::run(this, "backup prune {}", &[name])],
+            )
+            .losing("discards them permanently and deletes old snapshots and snapshots of removed folders");
             let vanished = Finding::new(FindingKind::BackupDamaged, Warning, summary)
                 .remedy(Act::inspect(this, "backup verify {}", &[name], "how to restore them"))
                 .remedy(give_up);
