@@ -77,7 +77,8 @@ impl ContactRecord {
 pub(crate) struct FriendContact {
     /// The keeper, or the keeper's current writer. No other machine is waited for.
     pub(crate) partner: watch::Sender<Option<PeerId>>,
-    path: PathBuf,
+    /// Where the record is saved, if at all.
+    path: Option<PathBuf>,
     unreadable: UnreadableRecords,
     record: Mutex<ContactRecord>,
 }
@@ -88,7 +89,13 @@ impl FriendContact {
         let path = directory.join(CONTACT_FILE.name);
         let mut record = CONTACT_FILE.load_readable(&path, unreadable).unwrap_or_default();
         record.update(&PeerTable::default(), partner);
-        Self { partner: watch::Sender::new(partner), path, unreadable: unreadable.clone(), record: record.into() }
+        let partner = watch::Sender::new(partner);
+        Self { partner, path: Some(path), unreadable: unreadable.clone(), record: record.into() }
+    }
+
+    /// Stops saving the record, so that no late save brings it back after its deletion.
+    pub(crate) fn without_saves(self) -> Self {
+        Self { path: None, ..self }
     }
 
     /// Returns since when the partner has not been connected, in Unix seconds.
@@ -152,7 +159,7 @@ impl FriendContact {
     }
 
     async fn save(&self, record: ContactRecord) {
-        let path = self.path.clone();
+        let Some(path) = self.path.clone() else { return };
         let unreadable = self.unreadable.clone();
         if let Ok(Err(error)) = spawn_blocking(move || CONTACT_FILE.save(&path, &record, &unreadable)).await {
             tracing::warn!(%error, "cannot save the addresses of a friend");

@@ -47,7 +47,7 @@ impl FriendService {
     ) {
         let deps = self.deps.clone();
         let writer = settings.writer_id();
-        let contact = FriendContact::load(home.clone(), writer, deps.store.unreadable());
+        let contact = FriendContact::load(home.clone(), writer, deps.store.unreadable()).without_saves();
         let ended = CancellationToken::new();
         lock(&self.removed).insert(settings.link.port, ended.clone());
         let announcing = async move {
