@@ -231,6 +231,16 @@ fn a_write_waits_for_a_directory_that_is_offline() {
     }
 }
 
+/// `nas` writes to two unrelated folders of one name, so its snapshots are listed under either.
+#[test]
+fn a_file_is_erased_from_the_snapshots_of_a_machine_with_two_folders() {
+    let trace = "pi archive; nas add docs/a; nas offline; nas add docs/b killed-30; pi library-remove docs/a hurried; \
+                 pi library-add docs/b; nas erase docs/b hurried";
+    if let Err(report) = check(730_190, steps::parse(trace), FinalRemoval::ThroughTrash) {
+        panic!("\n{report}");
+    }
+}
+
 /// Regression seeds. Two machines' versions with one number had the erased file, and the trash renamed one of them.
 #[test]
 #[ignore = "run by .ci/run"]

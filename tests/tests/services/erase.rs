@@ -299,6 +299,28 @@ async fn the_search_for_copies_of_an_unreadable_file_is_incomplete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unrelated_folder_of_the_same_name_keeps_its_own_file_at_that_path() {
+    let mut home = household(3).await;
+    home.machines.move_to(PI, 1);
+    sleep(MOMENT).await;
+    home.write(PI, "docs/text", "unrelated");
+    let other = home.write(PI, "docs/passport", "another passport");
+    let _alone = try_run(&mut home, PI, "add ~/docs --name docs --keep 1").await;
+    home.save(NAS, "docs", "first").await;
+    home.put(NAS, "docs/passport", SECRET).await;
+    home.machines.move_to(PI, 0);
+    home.settled().await;
+    std::fs::remove_file(other).expect("it exists");
+    run(&mut home, PI, "add ~/docs --name docs").await;
+
+    home.on(NAS).erase("nas/docs/passport").await.expect("it begins");
+    home.confirm_on(&[DESK, PI], "nas/docs").await;
+    home.wait_until_erased(&[SECRET]).await;
+    run(&mut home, PI, "restore pi/docs/passport").await;
+    home.wait_for_file("pi/docs/passport", "another passport").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_copy_under_another_key_is_named() {
     let mut home = household(1).await;
     let folders = [("plain", ""), ("sealed", "--encrypt"), ("vault", "--encrypt")];

@@ -222,7 +222,7 @@ impl Past<'_> {
         for name in scope.names() {
             covered.extend(self.held(Some(name))?.into_iter().filter_map(|held| scope.cover(name, held.publication)));
         }
-        let tainted = PathFinder::new(&erasure.request.paths).search(self.fs, covered).await;
+        let tainted = PathFinder::of(&erasure.request).search(self.fs, covered).await;
         tainted.failure.filter(|why| !self.fs.is_lost(why)).map_or(Ok(tainted.found), Err)
     }
 
@@ -236,7 +236,7 @@ impl Past<'_> {
             if is_new {
                 erasure.request.contents = self.contents_of(&erasure.request.paths, &found).await?;
             }
-            let finder = PathFinder::new(&erasure.request.paths);
+            let finder = PathFinder::of(&erasure.request);
             pins.extend(self.pins_with(&finder, &self.scope_of(erasure).await, &erasure.request.contents).await?);
             if !is_new {
                 let paths = found.iter().flat_map(|of| of.entries.iter().map(|entry| join_path(&of.name, &entry.path)));
@@ -335,9 +335,7 @@ impl Past<'_> {
         let mut named = ErasedPaths::new();
         named.insert(&plan.path, ErasedPaths::ALWAYS, &[]);
         let finder = PathFinder::new(&named);
-        let search = |head: &Publication| {
-            finder.search_one(self.fs, CoveredVersion { name: plan.name.clone(), kept: head.clone(), last: u64::MAX })
-        };
+        let search = |head: &Publication| finder.search_one(self.fs, CoveredVersion::whole(&plan.name, head));
         let head = self.fs.follow(plan.line.current())?;
         let entries = search(&head).await?.entries;
         if entries.is_empty() {

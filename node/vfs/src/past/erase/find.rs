@@ -22,7 +22,7 @@ use p2p_protocol::{
     dag::{ChildLink, DagNode, decode},
 };
 
-use super::{EntryMark, ErasedPaths, SaltedHash, scope::CoveredVersion};
+use super::{EntryMark, ErasedPaths, SaltedHash, request::ErasureRequest, scope::CoveredVersion};
 use crate::{
     Fs, FsError, Result,
     past::{CONCURRENT_VERSIONS, rules::batches::BatchName},
@@ -70,13 +70,19 @@ type NamedLinks = Vec<(String, ChildLink)>;
 #[derive(Debug)]
 pub(super) struct PathFinder {
     paths: ErasedPaths,
+    /// The hashes of the erased entries' roots.
+    contents: BTreeSet<SaltedHash>,
     /// The entries that [may be affected](ErasedPaths::may_affect), by their directory and its node or shard.
     known: Mutex<HashMap<(SaltedHash, Cid), NamedLinks>>,
 }
 
 impl PathFinder {
     pub(super) fn new(paths: &ErasedPaths) -> Self {
-        Self { paths: paths.clone(), known: Mutex::default() }
+        Self { paths: paths.clone(), contents: BTreeSet::new(), known: Mutex::default() }
+    }
+
+    pub(super) fn of(request: &ErasureRequest) -> Self {
+        Self { contents: request.contents.clone(), ..Self::new(&request.paths) }
     }
 
     pub(super) async fn search(&self, fs: &Fs, versions: Vec<CoveredVersion>) -> TaintedVersions {
@@ -96,7 +102,7 @@ impl PathFinder {
     }
 
     pub(super) async fn search_one(&self, fs: &Fs, version: CoveredVersion) -> Result<TaintedVersion> {
-        let CoveredVersion { name, kept, last } = version;
+        let CoveredVersion { name, kept, last, is_mixed } = version;
         let mut tainted = TaintedVersion { name, kept, entries: Vec::new() };
         let number = tainted.kept.lineage.snapshot_of.unwrap_or(tainted.kept.version);
         if !tainted.is_trash() && number > last {
@@ -104,16 +110,21 @@ impl PathFinder {
         }
         let tree = fs.open_version(tainted.kept.clone())?;
         let nodes = fs.nodes(&tree);
-        if !tainted.is_trash() {
-            tainted.entries = self.search_tree(&nodes, tree.root(), &[], number).await?;
-            return Ok(tainted);
-        }
-        for (batch, link) in nodes.entries(tree.root()).await?.unwrap_or_default() {
-            if let Some(parsed) = BatchName::parse(&batch)
-                && parsed.version <= last
-            {
-                tainted.entries.extend(self.search_tree(&nodes, link.cid, &[batch], parsed.version).await?);
+        if tainted.is_trash() {
+            for (batch, link) in nodes.entries(tree.root()).await?.unwrap_or_default() {
+                if let Some(parsed) = BatchName::parse(&batch)
+                    && parsed.version <= last
+                {
+                    tainted.entries.extend(self.search_tree(&nodes, link.cid, &[batch], parsed.version).await?);
+                }
             }
+        } else {
+            tainted.entries = self.search_tree(&nodes, tree.root(), &[], number).await?;
+        }
+        if is_mixed {
+            tainted
+                .entries
+                .retain(|entry| self.contents.contains(&self.paths.of_mark(EntryMark::Root(entry.link.cid))));
         }
         Ok(tainted)
     }

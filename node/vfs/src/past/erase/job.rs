@@ -145,7 +145,7 @@ impl Past<'_> {
         let jobs = &self.fs.shared.erasure_jobs;
         let mut finders = jobs.finders.lock().await;
         let Some(erasure) = self.read_erasure(listing) else { return Ok(None) };
-        let finder = finders.entry(listing.label.clone()).or_insert_with(|| PathFinder::new(&erasure.request.paths));
+        let finder = finders.entry(listing.label.clone()).or_insert_with(|| PathFinder::of(&erasure.request));
         let scope = self.scope_of(&erasure).await;
         let published = ErasureStep { past: *self, erasure, scope, finder }.run(agreement).await;
         if self.read_erasure(listing).is_none() {
@@ -313,7 +313,7 @@ impl ErasureStep<'_> {
             return Ok(revived);
         }
         for head in line.heads() {
-            let whole = CoveredVersion { name: request.folder.name.clone(), kept: head.clone(), last: u64::MAX };
+            let whole = CoveredVersion::whole(&request.folder.name, head);
             revived.extend(self.finder.search_one(self.fs, whole).await?.entries.iter().map(|entry| entry.link.cid));
         }
         Ok(revived)

@@ -23,7 +23,7 @@ pub(super) struct CoveredFolder {
     /// The highest covered number of every publisher, and the higher ones of those that wrote concurrently.
     last: u64,
     later: BTreeMap<PeerId, u64>,
-    /// The publishers whose snapshots and trash belong to an unrelated folder with the same name.
+    /// The publishers whose snapshots and trash are listed under an unrelated folder with the same name.
     strangers: BTreeSet<PeerId>,
 }
 
@@ -41,6 +41,16 @@ pub(super) struct CoveredVersion {
     pub(super) kept: Publication,
     /// The highest version number that the request covers in it.
     pub(super) last: u64,
+    /// Whether it is a stranger's snapshot or trash tree. Those record no timeline, and may mix the files of both
+    /// folders, so an entry is erased only if it has the erased content too.
+    pub(super) is_mixed: bool,
+}
+
+impl CoveredVersion {
+    /// Covers `head`, whatever its number.
+    pub(super) fn whole(name: &str, head: &Publication) -> Self {
+        Self { name: name.to_owned(), kept: head.clone(), last: u64::MAX, is_mixed: false }
+    }
 }
 
 /// The folders that a request covers, starting with the one that the user has named.
@@ -52,15 +62,15 @@ impl ErasureScope {
         self.0.iter().map(|folder| &*folder.name).collect()
     }
 
-    /// Returns `kept`, a publication of `name`, if it belongs to a covered folder.
+    /// Returns `kept`, a publication of `name`, if it may belong to a covered folder.
     pub(super) fn cover(&self, name: &str, kept: Publication) -> Option<CoveredVersion> {
-        let has_it = |folder: &&CoveredFolder| match kept.lineage.snapshot_of {
-            None => origins(&kept).any(|origin| folder.origins.contains(&origin)),
-            Some(_) => !folder.strangers.contains(&kept.publisher),
-        };
-        let folders = self.0.iter().filter(|folder| folder.name == name).filter(has_it);
-        let last = folders.map(|folder| folder.last_of(Some(&kept.publisher))).max()?;
-        Some(CoveredVersion { name: name.to_owned(), kept, last })
+        let is_copy = kept.lineage.snapshot_of.is_some();
+        let has_it = |folder: &CoveredFolder| is_copy || origins(&kept).any(|origin| folder.origins.contains(&origin));
+        let is_mixed = |folder: &CoveredFolder| is_copy && folder.strangers.contains(&kept.publisher);
+        let last_in = |folder: &CoveredFolder| folder.last_of(Some(&kept.publisher));
+        let folders = self.0.iter().filter(|folder| folder.name == name && has_it(folder));
+        let folder = folders.max_by_key(|folder| (!is_mixed(folder), last_in(folder)))?;
+        Some(CoveredVersion { name: name.to_owned(), last: last_in(folder), is_mixed: is_mixed(folder), kept })
     }
 }
 
