@@ -1,7 +1,10 @@
 //! Runs the `erase` command across the file system, the share links and the backups, and builds its reports.
 
+use futures::FutureExt as _;
 use p2p_node_util::boxed;
-use p2p_node_vfs::{ErasePlan, EraseTarget, FsError, PathAnchor, Receipt, UnfinishedErasure, tree::join_path};
+use p2p_node_vfs::{
+    ErasePlan, EraseTarget, FsError, LinkErasure, PathAnchor, Receipt, UnfinishedErasure, tree::join_path,
+};
 use p2p_protocol::PeerId;
 use tokio::sync::watch;
 
@@ -11,10 +14,19 @@ use crate::{
     report::{EraseReport, ErasureLine, ErasureRequestLine, ErasureWaitLine, LabelledPeer, rfc3339},
 };
 
-/// Returns whether a link is to the path that `plan` begins to erase. A link to a later file at that path stays when
-/// the erasure is confirmed.
-fn is_erased(plan: &ErasePlan, anchor: &PathAnchor) -> bool {
-    plan.begun_by.is_none() && anchor.name().is_some_and(|name| plan.includes(name, anchor.path()))
+/// Lets each erasure that this machine agrees to revoke its share links.
+pub(crate) fn start(node: &LocalNode) {
+    let weak = node.downgrade();
+    node.fs().past().revoke_links_with(move |erasure| {
+        let node = weak.upgrade();
+        async move {
+            let Some(node) = node else { return false };
+            let erased = node.erased_links(&[erasure]).await;
+            let stopped = node.stop_links(&erased).await;
+            stopped.inspect_err(|error| tracing::warn!(%error, "cannot revoke the links to an erased file")).is_ok()
+        }
+        .boxed()
+    });
 }
 
 impl LocalNode {
@@ -24,7 +36,8 @@ impl LocalNode {
     /// As [`Past::plan_erasure`](p2p_node_vfs::Past::plan_erasure), or if nothing can have the path.
     #[boxed]
     pub async fn preview_erase(&self, target: &EraseTarget) -> Result<EraseReport> {
-        Ok(EraseReport { dry_run: true, ..self.describe_erasure(&self.plan_erasure(target).await?) })
+        let plan = self.plan_erasure(target).await?;
+        Ok(EraseReport { dry_run: true, ..self.describe_erasure(&plan).await })
     }
 
     /// Does this machine's part of erasing `target`. Also returns the receipt for its report to the other machines.
@@ -34,10 +47,9 @@ impl LocalNode {
     #[boxed]
     pub async fn erase(&self, target: &EraseTarget) -> Result<(EraseReport, Receipt)> {
         let plan = self.plan_erasure(target).await?;
-        let mut report = self.describe_erasure(&plan);
+        let mut report = self.describe_erasure(&plan).await;
         let past = self.fs().past();
         let (ids, receipt) = past.erase(&plan).await?;
-        self.stop_links(|anchor| is_erased(&plan, anchor)).await?;
         self.backups().service.erase_due(&watch::Sender::default()).await;
         if !self.backups().list().is_empty() {
             past.advance_path_erasures().await?;
@@ -72,7 +84,23 @@ impl LocalNode {
         LabelledPeer { peer_id: machine.to_base58(), label: self.fs().label(machine) }
     }
 
-    fn describe_erasure(&self, plan: &ErasePlan) -> EraseReport {
+    /// Returns the anchors of the links that the `erasures` revoke.
+    async fn erased_links(&self, erasures: &[LinkErasure]) -> Vec<PathAnchor> {
+        let anchors = self.shares().table.borrow().anchors();
+        let past = self.fs().past();
+        let mut erased = Vec::new();
+        for erasure in erasures {
+            for anchor in &anchors {
+                if past.erases_link(erasure, anchor).await {
+                    erased.push(anchor.clone());
+                }
+            }
+        }
+        erased
+    }
+
+    async fn describe_erasure(&self, plan: &ErasePlan) -> EraseReport {
+        let erased = self.erased_links(&plan.links).await;
         let serves_twin = |anchor: &PathAnchor| {
             let shared = anchor.name().map(|name| join_path(name, anchor.path()) + "/");
             shared.is_some_and(|shared| plan.survey.twins.iter().any(|twin| format!("{twin}/").starts_with(&shared)))
@@ -94,7 +122,7 @@ impl LocalNode {
             related: plan.survey.related.iter().cloned().collect(),
             searched_all: !plan.survey.is_incomplete,
             pins: plan.pins.iter().map(|pinned| pinned.root.to_string()).collect(),
-            revoked_links: self.link_ids(|anchor| is_erased(plan, anchor)),
+            revoked_links: self.link_ids(|anchor| erased.contains(anchor)),
             other_links: self.link_ids(serves_twin),
             departed: plan.departed.iter().map(|machine| self.labelled(machine)).collect(),
             waits_for: Vec::new(),

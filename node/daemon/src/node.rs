@@ -532,6 +532,7 @@ impl LocalNode {
         health::start(&node).await?;
         drop(node.tasks().serve("grants", shares::reviews::run(node.downgrade())));
         shares::revocations::start(&node);
+        crate::erase::start(&node);
         let erasing =
             futures::future::join(crate::erasure::run(node.downgrade()), crate::erasure::announce(node.downgrade()));
         drop(node.tasks().serve("erasure", erasing));

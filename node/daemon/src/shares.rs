@@ -236,14 +236,15 @@ impl LocalNode {
         self.open_links().iter().filter(|(link, _)| chosen(&link.anchor)).map(|(link, _)| id_of(&link.secret)).collect()
     }
 
-    /// Revokes the links with the `chosen` anchors, which also removes their paths from the table.
-    pub(crate) async fn stop_links(&self, chosen: impl Fn(&PathAnchor) -> bool) -> Result<()> {
-        let stopped = self.shares().table.borrow().stopping(|link| chosen(&link.anchor));
-        if stopped != ShareTable::default() {
-            self.take_shares(stopped).await?;
+    /// Revokes the links with these anchors, which also removes their paths from the table.
+    pub(crate) async fn stop_links(&self, anchors: &[PathAnchor]) -> Result<()> {
+        let stopped = self.shares().table.borrow().stopping(|link| anchors.contains(&link.anchor));
+        // Even without a change, this repeats a save that has failed.
+        let saved = self.take_shares(stopped).await;
+        if !anchors.is_empty() {
             health::tell_all(self).await;
         }
-        Ok(())
+        saved
     }
 
     /// Returns the anchor of the link with this secret, and its expiry time in Unix seconds.

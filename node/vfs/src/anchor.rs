@@ -78,6 +78,16 @@ impl PathAnchor {
         self.name().is_some_and(|own| composed(own) == composed(name))
     }
 
+    /// Returns whether the anchor's timeline has one of these origins.
+    pub(crate) fn has_origin(&self, origins: &[String]) -> bool {
+        self.origins.iter().any(|own| origins.contains(own))
+    }
+
+    /// Returns the publisher, if it is recorded, and the number of the first version that the anchor shows.
+    pub(crate) fn first_version(&self) -> (Option<PeerId>, u64) {
+        (self.by.as_ref().and_then(|by| by.parse().ok()), self.since)
+    }
+
     /// Returns whether the anchor still waits for its name to be created.
     pub fn is_unbound(&self) -> bool {
         self.origins.is_empty()

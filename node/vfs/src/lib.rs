@@ -103,7 +103,7 @@ pub use self::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
         RemovedEntry, RemovedPath, SharedDrop,
         erase::{
-            BackupErasure, ContentSurvey, EntryMark, ErasePlan, EraseTarget, ErasedPaths, ErasureWait,
+            BackupErasure, ContentSurvey, EntryMark, ErasePlan, EraseTarget, ErasedPaths, ErasureWait, LinkErasure,
             RequestedErasure, SaltedHash, UnfinishedErasure,
         },
         erasure::ErasureProgress,

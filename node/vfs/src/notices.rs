@@ -198,6 +198,24 @@ impl Fs {
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 
+    /// Dismisses the notices about ended links to the `chosen` paths of `name`. Returns whether there were any.
+    pub(crate) async fn dismiss_ended_links(
+        &self,
+        name: &str,
+        chosen: impl Fn(&[String]) -> bool,
+    ) -> Result<bool, StoreError> {
+        let mut saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
+        saved.retain(|(_, notice)| match notice {
+            FsNotice::LinkEnded { path, .. } => chosen(&Vec::from_iter(path.split('/').skip(1).map(str::to_owned))),
+            _ => false,
+        });
+        if saved.is_empty() {
+            return Ok(false);
+        }
+        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await?;
+        Ok(true)
+    }
+
     /// Returns whether the content that was written to `path` is complete, and records a notice if it is lost.
     pub(crate) async fn is_stored(
         &self,

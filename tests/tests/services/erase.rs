@@ -68,6 +68,15 @@ impl Household {
         }
     }
 
+    /// Checks that no machine has saved a link with `text` in its path, or a notice about an ended link.
+    async fn assert_no_link_names(&self, text: &str) {
+        for machine in self.machines.all() {
+            let file = self.machines.settings(machine).data_dir.join("shares.json");
+            assert!(!std::fs::read_to_string(file).unwrap_or_default().contains(text), "{}", label(machine));
+            assert!(self.on(machine).status().await.notices.iter().all(|notice| notice.kind != "link_ended"));
+        }
+    }
+
     /// Checks that `name` has the versions `expected` on `machine`, apart from later ones.
     async fn assert_kept(&self, machine: Machine, name: &str, expected: &History) {
         let mut found = self.versions(machine, name).await;
@@ -238,6 +247,46 @@ async fn files_with_the_same_content_are_named_and_stay() {
     home.assert_kept(DESK, "docs", &without(before, |_, path| path == "passport")).await;
     assert!(home.on(NAS).download(&erased_link).await.is_err());
     assert_eq!(home.on(NAS).download(&old_link).await.unwrap(), "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_was_made_offline_is_revoked_however_its_machine_agrees() {
+    for (trash_period, confirming) in [(LONG, &[DESK, PI][..]), (30 * GRACE, &[][..])] {
+        let mut home = Household::found_with(3, |settings| settings.trash_period = trash_period).await;
+        save_secret(&home).await;
+        run(&mut home, PI, "pin docs").await;
+        home.machines.move_to(PI, 1);
+        sleep(MOMENT).await;
+        home.on(PI).share("docs/passport").await.expect("a link");
+        home.on(NAS).erase("docs/passport").await.expect("it begins");
+        home.machines.move_to(PI, 0);
+        let is_asked = async || home.on(PI).status().await.notices.iter().any(|notice| notice.kind == "erasing");
+        until("the request arrives", is_asked).await;
+        home.confirm_on(confirming, "docs").await;
+        home.wait_until_erased(&[SECRET]).await;
+        home.assert_no_link_names("passport").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_to_a_former_path_are_revoked_and_those_to_other_files_stay() {
+    let mut home = with_secret(2).await;
+    home.on(NAS).share("docs/passport").await.expect("a link");
+    run(&mut home, NAS, "mv docs/passport docs/id").await;
+    home.on(NAS).share("docs/id").await.expect("a link");
+    run(&mut home, NAS, "mv docs/id docs/scan").await;
+    home.put(NAS, "docs/id", "another file").await;
+    let other = home.on(NAS).share("docs/id").await.expect("a link");
+    until("a link ends", async || !home.on(NAS).status().await.notices.is_empty()).await;
+
+    assert_eq!(home.on(NAS).erase("docs/scan").await.expect("it begins").revoked_links.len(), 2);
+    home.put(NAS, "docs/scan", "a later file").await;
+    let later = home.on(NAS).share("docs/scan").await.expect("a link");
+    home.confirm_on(&[DESK], "docs").await;
+    home.wait_until_erased(&[SECRET]).await;
+    home.assert_no_link_names("passport").await;
+    assert_eq!(home.on(DESK).download(&other).await.unwrap(), "another file");
+    assert_eq!(home.on(DESK).download(&later).await.unwrap(), "a later file");
 }
 
 #[tokio::test(start_paused = true)]

@@ -82,6 +82,11 @@ impl ShareTable {
         self.0.values().filter_map(move |row| row.open(now, key_version))
     }
 
+    /// Returns the anchors of all links that are not revoked, including expired ones.
+    pub(crate) fn anchors(&self) -> Vec<PathAnchor> {
+        self.0.values().filter_map(|row| Some(row.link.as_ref()?.anchor.clone())).collect()
+    }
+
     pub(super) fn find(&self, secret: &str, now: u64, key_version: usize) -> Option<(&ShareLink, u64)> {
         let found = self.0.get(&id_of(secret))?.open(now, key_version);
         // Hashes compare in constant time.

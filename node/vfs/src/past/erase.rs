@@ -3,12 +3,13 @@
 //! The [`command`] deletes the path, [traces](trace) its former paths, and publishes a [`request`] that has only their
 //! salted hashes ([`paths`]). Each machine's [`job`] then [finds](find) them in the request's [`scope`], and
 //! [revises](revise) what that machine keeps, before its [`backups`] do the same. The [`survey`] tells the user what
-//! else has the same content.
+//! else has the same content. Share [`links`] to the paths are revoked.
 
 mod backups;
 mod command;
 mod find;
 mod job;
+mod links;
 mod paths;
 mod request;
 mod revise;
@@ -20,6 +21,7 @@ pub(crate) use self::job::ErasureJobs;
 pub use self::{
     backups::BackupErasure,
     command::{ErasePlan, EraseTarget, RequestedErasure},
+    links::LinkErasure,
     paths::{EntryMark, ErasedPaths, SaltedHash},
     request::{ErasureWait, UnfinishedErasure},
     survey::ContentSurvey,

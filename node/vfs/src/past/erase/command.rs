@@ -10,7 +10,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    ContentSurvey, EntryMark, ErasedPaths, SaltedHash,
+    ContentSurvey, EntryMark, ErasedPaths, LinkErasure, SaltedHash,
     find::{PathFinder, TaintedVersion},
     job::Agreement,
     request::{ErasureRequest, PathErasure, RequestedFolder, encode},
@@ -21,7 +21,7 @@ use crate::{
     CopyWait, FsError, Past, Receipt, Result,
     anchor::origins,
     commit::CommandOrigin,
-    tree::{TreeEdit, TreePath, composed_path, join_path},
+    tree::{TreeEdit, TreePath, join_path},
 };
 
 /// A note is safe once a second machine has it. The erasure itself waits for the machines that are offline.
@@ -62,6 +62,8 @@ pub struct ErasePlan {
     pub begun_by: Option<PeerId>,
     /// The erasures that have already begun, and that the plan agrees to.
     pub requests: Vec<RequestedErasure>,
+    /// What decides the share links that each of the plan's erasures revokes.
+    pub links: Vec<LinkErasure>,
     line: Timeline,
     path: TreePath,
     erasures: Vec<PathErasure>,
@@ -81,13 +83,6 @@ pub struct RequestedErasure {
 fn has_line(folder: &RequestedFolder, line: &Timeline) -> bool {
     line.current().name.as_ref() == Some(&folder.name)
         && line.versions().iter().flat_map(origins).any(|origin| folder.origins.contains(&origin))
-}
-
-impl ErasePlan {
-    /// Returns whether `path` in the folder `name` is the erased path, or lies below it.
-    pub fn includes(&self, name: &str, path: &[String]) -> bool {
-        name == self.name && composed_path(path).starts_with(&composed_path(&self.path))
-    }
 }
 
 impl Past<'_> {
@@ -231,13 +226,16 @@ impl Past<'_> {
         let mut tainted = Vec::new();
         let mut pins = Vec::new();
         let mut requests = Vec::new();
+        let mut links = Vec::new();
         for erasure in &mut erasures {
             let found = self.tainted_by(erasure).await?;
             if is_new {
                 erasure.request.contents = self.contents_of(&erasure.request.paths, &found).await?;
             }
             let finder = PathFinder::of(&erasure.request);
-            pins.extend(self.pins_with(&finder, &self.scope_of(erasure).await, &erasure.request.contents).await?);
+            let scope = self.scope_of(erasure).await;
+            pins.extend(self.pins_with(&finder, &scope, &erasure.request.contents).await?);
+            links.push(LinkErasure { paths: erasure.request.paths.clone(), scope });
             if !is_new {
                 let paths = found.iter().flat_map(|of| of.entries.iter().map(|entry| join_path(&of.name, &entry.path)));
                 let id = erasure.id().to_owned();
@@ -274,6 +272,7 @@ impl Past<'_> {
             departed: self.listed_machines().into_iter().filter(|machine| catalogue.has_departed(machine)).collect(),
             begun_by: (!is_new).then_some(erasures[0].listing.publisher),
             requests,
+            links,
             line,
             path,
             erasures,

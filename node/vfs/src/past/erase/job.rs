@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use p2p_node_cluster::{copies::repair::pins::PinTarget, names::catalogue::LiveChange};
 use p2p_node_content::scanner::is_excluded_path;
 use p2p_node_util::{
@@ -24,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    BackupErasure, EntryMark, ErasureWait, SaltedHash,
+    BackupErasure, EntryMark, ErasureWait, LinkErasure, SaltedHash,
     find::{PathFinder, TaintedVersion, TaintedVersions},
     request::{ErasureReport, MAX_REVIVED, PathErasure, encode},
     scope::{CoveredVersion, ErasureScope},
@@ -44,12 +45,16 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns what this machine's backups still have to do for an erasure.
 type BackupLookup = dyn Fn(&BackupErasure) -> Vec<ErasureWait> + Send + Sync;
 
+/// Revokes the share links of an erasure, and returns whether that is saved.
+type LinkRevoker = dyn Fn(LinkErasure) -> BoxFuture<'static, bool> + Send + Sync;
+
 #[derive(Default)]
 pub(crate) struct ErasureJobs {
     /// The finder of each open erasure, by id. Locked while an erasure advances.
     finders: tokio::sync::Mutex<HashMap<String, PathFinder>>,
     for_backups: Mutex<BTreeMap<String, Arc<BackupErasure>>>,
     backups: OnceLock<Box<BackupLookup>>,
+    links: OnceLock<Box<LinkRevoker>>,
     news: Notify,
 }
 
@@ -120,6 +125,12 @@ impl Past<'_> {
     /// Registers the function that says what this machine's backups still have to do. Later calls are ignored.
     pub fn find_backups_with(&self, lookup: impl Fn(&BackupErasure) -> Vec<ErasureWait> + Send + Sync + 'static) {
         let _earlier = self.fs.shared.erasure_jobs.backups.set(Box::new(lookup));
+    }
+
+    /// Registers the function that revokes share links, and returns whether that is saved. Later calls are ignored.
+    pub fn revoke_links_with(&self, revoke: impl Fn(LinkErasure) -> BoxFuture<'static, bool> + Send + Sync + 'static) {
+        let _earlier = self.fs.shared.erasure_jobs.links.set(Box::new(revoke));
+        self.review_erasures();
     }
 
     /// Returns the open erasures that this machine has agreed to.
@@ -270,6 +281,12 @@ impl ErasureStep<'_> {
             self.unlist_dropped(&version.name, &version.kept).await?;
             report.overwrite = 0;
         }
+        let paths = &self.erasure.request.paths;
+        for folder in &self.scope.0 {
+            if self.fs.dismiss_ended_links(&folder.name, |path| !paths.spans_along(path).is_empty()).await? {
+                report.overwrite = 0;
+            }
+        }
         let held = self.search_held().await?.found;
         if !held.is_empty() {
             report.overwrite = 0;
@@ -373,6 +390,10 @@ impl ErasureStep<'_> {
         if waits.is_empty() && done < asked.min(report.overwrite) {
             waits.insert(ErasureWait::Freeing);
         }
+        // This is repeated in every round, because a returning machine may bring more links.
+        if !self.revoke_links().await {
+            waits.insert(ErasureWait::Freeing);
+        }
         waits.extend(self.waits_of_backups(report.overwrite));
         // The disk is read once this machine is done, and again only while it has the file, so that it can sleep.
         let was_clean = report.waits.iter().all(|wait| *wait == ErasureWait::AppendOnly);
@@ -404,6 +425,12 @@ impl ErasureStep<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether the saved share links no longer have the erased paths.
+    async fn revoke_links(&self) -> bool {
+        let Some(revoke) = self.fs.shared.erasure_jobs.links.get() else { return false };
+        revoke(LinkErasure { paths: self.erasure.request.paths.clone(), scope: self.scope.clone() }).await
     }
 
     fn waits_of_backups(&self, pass: u64) -> Vec<ErasureWait> {

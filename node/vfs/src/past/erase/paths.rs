@@ -149,6 +149,17 @@ impl ErasedPaths {
         names.filter_map(move |name| self.spans.get(&self.child(parent, &name))).flatten()
     }
 
+    /// Returns the ranges of versions from which `path`, or a directory above it, is known to be erased.
+    pub(super) fn spans_along(&self, path: &[String]) -> Vec<Range<u64>> {
+        let mut spans = Vec::new();
+        let mut parent = Self::TOP;
+        for name in path {
+            spans.extend(self.spans_of(parent, name).map(|span| span.versions.clone()));
+            parent = self.child(parent, name);
+        }
+        spans
+    }
+
     /// Returns whether the entry `name` of `parent`, or something below it, is erased from any version.
     pub(super) fn may_affect(&self, parent: SaltedHash, name: &str) -> bool {
         self.has_below(self.child(parent, name)) || self.spans_of(parent, name).next().is_some()
