@@ -71,7 +71,7 @@ impl Household {
     /// Checks that no machine has saved a link with `text` in its path, or a notice about an ended link.
     async fn assert_no_link_names(&self, text: &str) {
         for machine in self.machines.all() {
-            let file = self.machines.settings(machine).data_dir.join("shares.json");
+            let file = self.on(machine).library.data_dir().join("shares.json");
             assert!(!std::fs::read_to_string(file).unwrap_or_default().contains(text), "{}", label(machine));
             assert!(self.on(machine).status().await.notices.iter().all(|notice| notice.kind != "link_ended"));
         }
@@ -353,16 +353,18 @@ async fn an_unrelated_folder_of_the_same_name_keeps_its_own_file_at_that_path() 
     home.machines.move_to(PI, 1);
     sleep(MOMENT).await;
     home.write(PI, "docs/text", "unrelated");
-    let other = home.write(PI, "docs/passport", "another passport");
+    home.write(PI, "docs/passport", "another passport");
     let _alone = try_run(&mut home, PI, "add ~/docs --name docs --keep 1").await;
     home.save(NAS, "docs", "first").await;
     home.put(NAS, "docs/passport", SECRET).await;
     home.machines.move_to(PI, 0);
     home.settled().await;
-    std::fs::remove_file(other).expect("it exists");
-    run(&mut home, PI, "add ~/docs --name docs").await;
+    run(&mut home, PI, "rm pi/docs/passport").await;
+    advance(LONG / 10).await;
+    home.settled().await;
 
-    home.on(NAS).erase("nas/docs/passport").await.expect("it begins");
+    let report = home.on(NAS).erase("nas/docs/passport").await.expect("it begins");
+    assert_eq!(report.related, ["pi/docs/passport"]);
     home.confirm_on(&[DESK, PI], "nas/docs").await;
     home.wait_until_erased(&[SECRET]).await;
     run(&mut home, PI, "restore pi/docs/passport").await;

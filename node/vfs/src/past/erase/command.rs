@@ -121,6 +121,7 @@ impl Past<'_> {
                 let mut plan = self.describe_plan(line, path, erasures).await?;
                 let doubtful = traced.iter().filter(|former| former.is_in_doubt);
                 plan.survey.related.extend(doubtful.map(|former| join_path(&name, &former.path)));
+                plan.survey.related.extend(self.spared_in_mixed(&plan.erasures[0]).await);
                 Ok(plan)
             }
         }
@@ -219,6 +220,22 @@ impl Past<'_> {
         }
         let tainted = PathFinder::of(&erasure.request).search(self.fs, covered).await;
         tainted.failure.filter(|why| !self.fs.is_lost(why)).map_or(Ok(tainted.found), Err)
+    }
+
+    /// Returns references to the entries that have an erased path in a [mixed](CoveredVersion::is_mixed) publication,
+    /// but other content. They may be earlier editions of the file, or belong to the unrelated folder.
+    async fn spared_in_mixed(&self, erasure: &PathErasure) -> Vec<String> {
+        let mut mixed = self.published_in(&self.scope_of(erasure).await);
+        mixed.retain(|version| version.is_mixed);
+        let unfiltered = mixed.into_iter().map(|version| CoveredVersion { is_mixed: false, ..version }).collect();
+        let finder = PathFinder::of(&erasure.request);
+        let mut spared = Vec::new();
+        for version in finder.search(self.fs, unfiltered).await.found {
+            let folder = format!("{}/{}", self.fs.machine_in_reference(&version.kept.publisher), version.name);
+            let others = version.entries.iter().filter(|entry| !finder.has_content_of(entry));
+            spared.extend(others.map(|entry| join_path(&folder, &entry.path)));
+        }
+        spared
     }
 
     async fn describe_plan(&self, line: Timeline, path: TreePath, mut erasures: Vec<PathErasure>) -> Result<ErasePlan> {

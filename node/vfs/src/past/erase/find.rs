@@ -85,6 +85,10 @@ impl PathFinder {
         Self { contents: request.contents.clone(), ..Self::new(&request.paths) }
     }
 
+    pub(super) fn has_content_of(&self, entry: &ErasedEntry) -> bool {
+        self.contents.contains(&self.paths.of_mark(EntryMark::Root(entry.link.cid)))
+    }
+
     pub(super) async fn search(&self, fs: &Fs, versions: Vec<CoveredVersion>) -> TaintedVersions {
         let mut searches = Vec::from_iter(versions.into_iter().map(|version| self.search_one(fs, version))).into_iter();
         // The first search runs alone, because it reads the nodes that the others share.
@@ -122,9 +126,7 @@ impl PathFinder {
             tainted.entries = self.search_tree(&nodes, tree.root(), &[], number).await?;
         }
         if is_mixed {
-            tainted
-                .entries
-                .retain(|entry| self.contents.contains(&self.paths.of_mark(EntryMark::Root(entry.link.cid))));
+            tainted.entries.retain(|entry| self.has_content_of(entry));
         }
         Ok(tainted)
     }
