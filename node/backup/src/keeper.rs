@@ -29,7 +29,10 @@ use self::{
 };
 use crate::{
     error::{BackupError, Result},
-    friendship::link::{FriendLink, LinkOptions},
+    friendship::{
+        contact::CONTACT_FILE,
+        link::{FriendLink, LinkOptions},
+    },
     operations::{
         deps::BackupDeps,
         local_files::{record_error, valid_name},
@@ -114,7 +117,7 @@ pub struct FriendStanding {
 pub struct FriendService {
     deps: Arc<BackupDeps>,
     friends: Arc<Mutex<BTreeMap<String, Arc<KeptFriend>>>>,
-    /// By port, what ends the wait for the writer of each [`removed`] friend.
+    /// By port, what makes the swarm of each [`removed`] friend leave that port.
     removed: Arc<Mutex<BTreeMap<u16, CancellationToken>>>,
     /// Held while a friend is added or removed.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -144,6 +147,9 @@ impl FriendService {
                     None => self.insert(KeptFriend::new(self.deps.clone(), name, settings), None),
                 }
             }
+        }
+        for friend in lock(&self.friends).values() {
+            self.reclaim_port(friend.settings().link.port);
         }
         Ok(())
     }
@@ -206,9 +212,8 @@ impl FriendService {
         options: LinkOptions,
         change: impl FnOnce(&FriendTurn<'_>, &mut FriendSettings) -> Result<()> + Send + 'static,
     ) -> Result<Arc<FriendLink>> {
-        // A removed friend must not keep a forwarded port from its successor.
-        if let Some(waiting) = options.port.and_then(|port| lock(&self.removed).remove(&port)) {
-            waiting.cancel();
+        if let Some(port) = options.port {
+            self.reclaim_port(port);
         }
         let service = self.clone();
         let establishing = async move {
@@ -332,12 +337,18 @@ impl FriendService {
                     Err(BackupError::NotPluggedIn(_) | BackupError::NoRepository(_)) => false,
                     destroyed => destroyed.map(|()| true)?,
                 };
-            let _stays_unless_empty = fs::remove_dir(turn.home().join(DEFAULT_DIRECTORY));
             let removed_at = turn.deps.fs.running_seconds();
             let hidden = turn.deps.friends_directory().join(removed::directory_name(removed_at));
-            if_found(move_file(&turn.home(), &hidden)).map_err(|why| record_error(&turn.home(), &why))?;
+            create_private_directory(&hidden).map_err(|why| record_error(&hidden, &why))?;
+            for file in [CONTACT_FILE.name, FRIEND_FILE.name] {
+                let record = turn.home().join(file);
+                if_found(move_file(&record, &hidden.join(file))).map_err(|why| record_error(&record, &why))?;
+            }
             turn.ended.cancel();
             lock(&service.friends).remove(&turn.name);
+            for directory in [turn.home().join(DEFAULT_DIRECTORY), turn.home()] {
+                let _stays_unless_empty = fs::remove_dir(directory);
+            }
             service.announce_removal(hidden, removed_at, turn.settings(), link);
             Ok(was_there)
         };

@@ -1,6 +1,6 @@
 //! Tells the writer of a removed friend that its backup is gone, because silence would look like an offline keeper.
 //!
-//! Until then the friend's directory stays under a hidden name, and its swarm runs but answers no requests.
+//! Until then the friend's records stay in a hidden directory, and its swarm runs but answers no requests.
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -37,6 +37,13 @@ pub(super) fn removal_time(name: &str) -> Option<u64> {
 }
 
 impl FriendService {
+    /// Moves a removed friend's swarm off `port`, which the user may have forwarded for its successor.
+    pub(super) fn reclaim_port(&self, port: u16) {
+        if let Some(reclaimed) = lock(&self.removed).remove(&port) {
+            reclaimed.cancel();
+        }
+    }
+
     /// Starts waiting for the writer, if there is one, and deletes the records in `home` afterwards. Blocks.
     pub(super) fn announce_removal(
         &self,
@@ -49,13 +56,19 @@ impl FriendService {
         let writer = settings.writer_id();
         let contact = FriendContact::load(home.clone(), writer, deps.store.unreadable()).without_saves();
         let ended = CancellationToken::new();
-        lock(&self.removed).insert(settings.link.port, ended.clone());
+        let reclaimed = lock(&self.removed).entry(settings.link.port).or_default().clone();
         let announcing = async move {
             if let Some(writer) = writer {
                 let waited = deps.fs.running_seconds().saturating_sub(removed_at);
                 let patience = Duration::from_secs(WAIT_SECONDS.saturating_sub(waited));
                 let serve = |link| tell_when_connected(link, writer, ended.clone());
-                let telling = contact.maintain(&deps.links, started, || settings.link.clone(), serve);
+                let telling = async {
+                    let mut link = settings.link;
+                    reclaimed.run_until_cancelled(contact.maintain(&deps.links, started, || link.clone(), serve)).await;
+                    // From any free port, the writer can still be dialled or reached through a relay.
+                    link.port = 0;
+                    contact.maintain(&deps.links, None, || link.clone(), serve).await;
+                };
                 let _told_or_given_up = timeout(patience, ended.run_until_cancelled(telling)).await;
             }
             let delete = move || {

@@ -370,6 +370,24 @@ fn the_writer_learns_that_the_keeper_has_removed_the_friend() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_whose_port_is_reused_is_told_and_can_start_again() {
+    let mut owner = with_docs(1).await;
+    let mut keeper = Household::found_next_door(2).await;
+    let options = "--size 100M --port 21000";
+    back_up(&mut owner, &offer(&mut keeper, options).await, "--every 90d").await;
+    owner.machines.kill(NAS).await;
+    run(&mut keeper, NAS, "friend rm neighbours --yes").await;
+    let code = offer(&mut keeper, options).await;
+    keeper.restart_with(NAS, |_| ()).await;
+    owner.machines.start(NAS).await;
+    let is_advice = |finding: &Finding| finding.report.notes.iter().any(|note| note.contains("backup rm next-door"));
+    until("the writer is told", async || findings(&owner.on(NAS)).await.iter().any(is_advice)).await;
+    run(&mut owner, NAS, "backup rm next-door").await;
+    back_up(&mut owner, &code, "").await;
+    assert_eq!(kept(&keeper).await.port, 21000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_absent_repository_is_gone_unless_its_disk_can_be_unplugged() {
     for (options, words, state) in [("", "no restic repository", "failed"), ("--dir ~/disk", "not plugged in", "ok")] {
         let mut owner = with_docs(1).await;

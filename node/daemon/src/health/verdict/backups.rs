@@ -1,5 +1,7 @@
 //! Produces the findings about backups that are damaged, failing, incomplete or behind.
 
+use p2p_node_platform::shell::command;
+
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn};
 use crate::{
     messages::listed,
@@ -50,7 +52,13 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             BackupState::Failed => {
                 let find = Act::inspect(this, "backup run {}", &[name], "the cause");
                 let remedy = Remedy::new([find, Act::FixBackupTarget(this.into(), name.clone()), run]);
-                found.push(trouble(FindingKind::BackupFailed, "has failed", "failed", remedy));
+                let mut failed = trouble(FindingKind::BackupFailed, "has failed", "failed", remedy);
+                if backup.port.is_some() {
+                    let remove = command("backup rm {}", &[name]);
+                    failed =
+                        failed.note(format!("If your friend no longer has it, run `{remove}` and add a new code."));
+                }
+                found.push(failed);
             }
             BackupState::Incomplete => {
                 let remedy = Remedy::new(facts.switch_on_absent().into_iter().chain([run]));
