@@ -7,6 +7,7 @@ use p2p_node::{
     Settings,
     api::commands::{add::AddRequest, drain::DrainRequest, what_if::WhatIfRequest},
     daemon::health::FindingKind,
+    folder::sync::flush_watches,
     net::simulated::LinkProfile,
     report::{SiteReport, rfc3339_in},
     settings::MachineRole,
@@ -162,7 +163,7 @@ async fn add_on_a_light_laptop_waits_for_the_far_machine_if_home_has_only_one() 
 }
 
 /// Burns the house while the far machine has the first version of `photos`, and only a part of the second.
-async fn burn_during_upload(keep: u64) -> Household {
+async fn burn_during_upload(keep: Option<u64>) -> Household {
     let mut home = Household::with_cottage(3, 1).await;
     home.write_album(NAS, "photos", "old", 1000);
     home.add(NAS, "photos", json!({ "name": "photos", "keep": keep })).await;
@@ -182,22 +183,25 @@ async fn burn_during_upload(keep: u64) -> Household {
     home
 }
 
-#[tokio::test(start_paused = true)]
-async fn status_leads_from_a_fire_during_an_upload_to_the_last_complete_version() {
-    let mut home = burn_during_upload(0).await;
-    sleep(REPAIR_DELAY).await;
-    let forget = format!("network forget nas desk pi --recovery-file '{}'", home.machines.recovery_file().display());
-    try_run(&mut home, LAPTOP, &forget).await.expect("they are forgotten");
-    let lost = Follower::new(&mut home.machines, LAPTOP).losing("photos").cure(FindingKind::FilesLost).await;
-    assert!(lost.report.advice[0].contains("restore photos@1"), "{lost:?}");
-    home.assert_album(LAPTOP, "photos", "old", 1000).await;
-    Follower::new(&mut home.machines, LAPTOP).cure(FindingKind::HistoryLost).await;
-    until("nothing is awaited", async || home.on(LAPTOP).status().await.replication.missing == 0).await;
+#[test]
+fn status_leads_from_a_fire_during_an_upload_to_the_last_complete_version() {
+    with_date(async |_| {
+        let mut home = burn_during_upload(None).await;
+        sleep(REPAIR_DELAY).await;
+        let forget =
+            format!("network forget nas desk pi --recovery-file '{}'", home.machines.recovery_file().display());
+        try_run(&mut home, LAPTOP, &forget).await.expect("they are forgotten");
+        let lost = Follower::new(&mut home.machines, LAPTOP).losing("photos").cure(FindingKind::FilesLost).await;
+        assert!(lost.report.advice[0].contains("restore photos@1"), "{lost:?}");
+        home.assert_album(LAPTOP, "photos", "old", 1000).await;
+        Follower::new(&mut home.machines, LAPTOP).cure(FindingKind::HistoryLost).await;
+        until("nothing is awaited", async || home.on(LAPTOP).status().await.replication.missing == 0).await;
+    });
 }
 
 #[tokio::test(start_paused = true)]
 async fn far_machine_that_is_behind_keeps_the_version_that_status_vouches_for() {
-    let home = burn_during_upload(1).await;
+    let home = burn_during_upload(Some(1)).await;
     home.assert_album(LAPTOP, "photos@1", "old", 1000).await;
     let status = async || json!(home.on(LAPTOP).status().await.safety).to_string();
     until("status names the complete version", async || status().await.contains("photos@1")).await;
@@ -270,6 +274,25 @@ async fn far_machine_that_is_cut_off_vouches_for_nothing_newer() {
 }
 
 #[test]
+fn site_is_not_safe_as_of_a_time_after_an_edit_that_is_still_uploading() {
+    with_date(async |_| {
+        let mut home = Household::with_cottage(1, 1).await;
+        home.write(NAS, "docs/text", "first");
+        try_run(&mut home, NAS, "sync ~/docs --name docs").await.expect("it is saved");
+        home.wait_until_home_can_be_lost().await;
+        home.machines.set_link(LinkProfile { bytes_per_second: 4000, ..NEAR });
+        home.write(NAS, "docs/film", &incompressible_text("film", 2 << 20));
+        flush_watches();
+        let edited = rfc3339_in(GRACE / 2);
+        sleep(GRACE).await;
+        for machine in [NAS, DESK] {
+            let site = home.site(machine, "home").await.expect("it is listed");
+            assert!(site.as_of.as_ref().is_some_and(|date| *date <= edited), "{edited} {site:?}");
+        }
+    });
+}
+
+#[test]
 fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() {
     for is_archive in [false, true] {
         with_date(async |_| {
@@ -282,8 +305,12 @@ fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() 
             home.write(DESK, "thesis", "written on a train");
             let _alone = try_run(&mut home, DESK, "add ~/thesis --name thesis").await;
             let saved = rfc3339_in(Duration::ZERO);
+            let noticed = rfc3339_in(GRACE / 2);
             let is_later = |date: &String| *date > saved;
             sleep(GRACE).await;
+            // The archive dates its report by this later save.
+            home.save(NAS, "docs", "later text").await;
+            home.wait_until_home_can_be_lost().await;
             until("the dates pass the save", async || home.far_date(is_archive).await.as_ref().is_some_and(is_later))
                 .await;
 
@@ -293,6 +320,10 @@ fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() 
             until("the date moves back", is_capped).await;
             let site = home.site(NAS, "home").await.expect("it is listed");
             assert!(!site.as_of.as_ref().is_some_and(is_later), "{site:?}");
+            sleep(GRACE).await;
+            for archive in home.on(DESK).status().await.archives {
+                assert!(archive.complete_as_of.as_ref().is_none_or(|date| *date <= noticed), "{archive:?}");
+            }
 
             home.machines.start(LAPTOP).await;
             until("the dates advance again", async || home.far_date(is_archive).await.as_ref().is_some_and(is_later))

@@ -41,6 +41,10 @@ pub struct ArchiveReport {
     pub peer_id: String,
     /// When the archive was last known to have every version of every file; `null` if it never had.
     pub complete_as_of: Option<String>,
+    /// When it last had everything that it knew of. A save that arrives late does not move this time back, so the
+    /// archive is given a day to fetch that save.
+    #[serde(skip)]
+    pub caught_up: Option<String>,
     /// Estimated bytes that the archive is missing, before compression. 0 only if it has everything that this machine
     /// knows of; 1 if the amount is unknown.
     pub missing_bytes: u64,
@@ -170,11 +174,12 @@ pub struct WhatIfReport {
     /// The backups outside the network, which do not count as copies. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupLine>,
-    /// The complete backup outside the lost sites, if any. Loss is then a `warning`.
+    /// The complete backup outside the lost sites, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_from: Option<String>,
-    /// Summary of the result. Its `level` is `critical` if current files would be lost, `warning` if earlier versions
-    /// or unsaved changes would be lost, `unknown` if a specified machine could not be asked, and otherwise `safe`.
+    /// Summary of the result. Its `level` is `critical` if current files would be lost, `warning` if they are in
+    /// `restorable_from` or if earlier versions or unsaved changes would be lost, `unknown` if a specified machine
+    /// could not be asked, and otherwise `safe`.
     #[serde(default)]
     pub safety: Option<SafetyReport>,
 }

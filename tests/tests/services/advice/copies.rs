@@ -205,6 +205,25 @@ fn an_archive_that_is_off() {
     });
 }
 
+#[test]
+fn an_archive_has_a_day_to_fetch_a_save_that_arrives_late() {
+    with_date(async |date| {
+        let mut home = with_archive().await;
+        home.machines.move_to(DESK, 1);
+        sleep(MOMENT).await;
+        home.write(DESK, "thesis", "written on a train");
+        let _alone = try_run(&mut home, DESK, "add ~/thesis --name thesis").await;
+        let before_return = p2p_node::report::rfc3339_in(MOMENT);
+        skip_eight_days(date).await;
+        sleep(MOMENT).await;
+        home.machines.kill(PI).await;
+        home.machines.move_to(DESK, 0);
+        let date = async || home.on(NAS).status().await.archives.remove(0).complete_as_of.expect("it was complete");
+        until("the date moves back", async || date().await <= before_return).await;
+        assert!(findings(&home.on(NAS)).await.iter().all(|finding| finding.kind != FindingKind::ArchiveBehind));
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_save_that_the_lock_out_has_missed() {
     let mut home = with_docs(3).await;

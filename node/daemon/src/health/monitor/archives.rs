@@ -58,8 +58,8 @@ pub(super) struct ArchiveSighting {
     complete_at: Option<u64>,
     /// While the archive is disconnected, the bytes by which the stored names have grown since it was last complete.
     newer_bytes: u64,
-    /// When the oldest version was saved that has arrived since the archive last had this machine's catalogue. The
-    /// archive may have dated its status report without knowing of that version.
+    /// When the oldest version was saved that the archive may not have known of when it was last complete. Unset once
+    /// it has this machine's catalogue.
     #[serde(skip_serializing_if = "Option::is_none")]
     missed_since: Option<u64>,
 }
@@ -78,9 +78,14 @@ impl KnownArchive {
         self.peer_report.catalogue == Some(node.services().catalogue.fingerprint().0)
     }
 
+    /// Returns when the archive last had everything that it knew of.
+    fn caught_up_at(&self) -> Option<u64> {
+        self.peer_report.complete_at.max(self.sighting.complete_at)
+    }
+
+    /// Returns the time up to which the archive has every version.
     fn complete_at(&self) -> Option<u64> {
-        let reported = self.peer_report.complete_at.map(|at| at.min(self.sighting.missed_since.unwrap_or(at)));
-        reported.max(self.sighting.complete_at)
+        self.caught_up_at().map(|at| at.min(self.sighting.missed_since.unwrap_or(at)))
     }
 }
 
@@ -118,11 +123,16 @@ pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let report = |archive: KnownArchive| {
         let KnownArchive { peer, peer_report, sighting, .. } = archive;
         let has_all = archive.has_catalogue_of(node) && unpublished.writes == 0;
-        let complete_at = if has_all && archive.is_connected { Some(now) } else { archive.complete_at() };
+        let is_current = has_all && archive.is_connected;
+        let date = |at: Option<u64>| {
+            let seconds = if is_current { 0 } else { now.saturating_sub(at?) };
+            Some(rfc3339_ago(Duration::from_secs(seconds)))
+        };
         ArchiveReport {
             label: node.services().locate.display_name(&peer),
             peer_id: peer.to_string(),
-            complete_as_of: complete_at.map(|at| rfc3339_ago(Duration::from_secs(now.saturating_sub(at)))),
+            complete_as_of: date(archive.complete_at()),
+            caught_up: date(archive.caught_up_at()),
             missing_bytes: if has_all {
                 0
             } else {
@@ -161,10 +171,14 @@ impl ArchiveWatch {
     }
 
     /// Moves the dates back to `saved_at`, because the archives may lack a version that was saved then.
-    pub(super) fn note_arrival(record: &mut MonitorRecord, saved_at: u64) {
-        for sighting in record.archives.values_mut() {
-            sighting.complete_at = sighting.complete_at.min(Some(saved_at));
-            sighting.missed_since = Some(sighting.missed_since.map_or(saved_at, |at| at.min(saved_at)));
+    pub(super) fn note_arrival(node: &LocalNode, saved_at: u64) {
+        let mut record = node.monitor().record();
+        for archive in known_archives(node, &record) {
+            // A connected archive hears of the version too, before it next reports that it is complete.
+            if !archive.is_connected || archive.caught_up_at() > Some(saved_at) {
+                let missed_since = &mut record.archives.entry(archive.peer.to_string()).or_default().missed_since;
+                *missed_since = Some(missed_since.map_or(saved_at, |at| at.min(saved_at)));
+            }
         }
     }
 
@@ -182,7 +196,10 @@ impl ArchiveWatch {
                 (true, true) => ArchiveSighting { complete_at: Some(now), ..ArchiveSighting::default() },
                 (true, false) => ArchiveSighting { newer_bytes: 0, ..archive.sighting },
                 (false, true) => ArchiveSighting { missed_since: None, ..archive.sighting },
-                (false, false) => archive.sighting,
+                // This machine's own saves do not reach a disconnected archive either.
+                (false, false) => {
+                    ArchiveSighting { missed_since: archive.sighting.missed_since.or(Some(now)), ..archive.sighting }
+                }
             };
             (archive.peer.to_string(), sighting)
         };

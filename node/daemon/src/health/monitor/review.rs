@@ -318,7 +318,7 @@ impl Reviewer {
     fn note_arrivals(&mut self, node: &LocalNode) {
         let Some(saved_at) = self.arrivals.take_oldest(|_| true) else { return };
         self.sites.note_arrival(&mut node.monitor().record(), saved_at);
-        ArchiveWatch::note_arrival(&mut node.monitor().record(), saved_at);
+        ArchiveWatch::note_arrival(node, saved_at);
         // A version arrives only once, so a restart must not bring the later dates back.
         if self.last_look.is_none_or(|at| saved_at < at) {
             node.monitor().save_soon();

@@ -45,7 +45,7 @@ pub(super) fn behind(facts: &Facts, machine: &MachineReport) -> Option<Finding> 
     let label = machine.name();
     let (summary, patience) = match archive.complete_as_of.as_deref() {
         None => (format!("The archive {label} does not have everything yet"), Patience::Day),
-        Some(time) if facts.seconds_since(time) >= DAY as i64 => {
+        Some(time) if facts.seconds_since(archive.caught_up.as_deref().unwrap_or(time)) >= DAY as i64 => {
             let day = date_of(time);
             (format!("The archive {label} is behind: it last had everything on {day}"), facts.patience_with_others())
         }

@@ -16,11 +16,10 @@ impl WhatIfReport {
     pub fn judge(&self) -> SafetyReport {
         let mut losses = Vec::new();
         if !self.lost.is_empty() {
-            losses.push(match self.restorable() {
-                Some((name, time)) => (
-                    Warning,
-                    format!("{} from the machines, but the backup {name} has everything up to {time}", self.loss()),
-                ),
+            losses.push(match &self.restorable_from {
+                Some(name) => {
+                    (Warning, format!("{}, except for what the backup {name} had at its last run", self.loss()))
+                }
                 None => (Critical, self.loss()),
             });
         }
@@ -57,12 +56,6 @@ impl WhatIfReport {
             verdict.notes.push(offer.to_owned());
         }
         verdict
-    }
-
-    /// Returns the name of the backup that survives the lost sites, and the time up to which it is complete.
-    fn restorable(&self) -> Option<(&str, &str)> {
-        let name = self.restorable_from.as_deref()?;
-        Some((name, self.backups.iter().find(|backup| backup.name == name)?.complete_as_of.as_deref()?))
     }
 
     fn loss(&self) -> String {

@@ -12,7 +12,7 @@ use p2p_protocol::{
 
 use super::SharedSiteStatus;
 use crate::{
-    health::monitor::{archive_reports, backup_lines},
+    health::monitor::{PeerReport, archive_reports, backup_lines},
     messages::listed,
     node::LocalNode,
     report::{ArchiveReport, BackupLine, BackupState, SiteReport, rfc3339},
@@ -31,6 +31,8 @@ struct SiteMachine {
     is_full: bool,
     /// When its completion last covered everything that this machine knew.
     sighted_at: Option<u64>,
+    /// Since when it has had changes in a synced folder that no other machine has.
+    unsaved_since: Option<u64>,
 }
 
 impl SiteMachine {
@@ -65,18 +67,21 @@ fn machines(node: &LocalNode) -> Vec<SiteMachine> {
     let table = services.network.peers().borrow().clone();
     let full = services.locate.full();
     let record = node.monitor().record();
-    let machine = |peer: PeerId, status: &SharedSiteStatus, stores, lacks_room: bool| SiteMachine {
-        peer,
-        status: status.clone(),
-        stores,
-        is_connected: peer == services.network.local() || table.peers.get(&peer).is_some_and(|row| row.connected),
-        is_full: lacks_room || full.contains(&peer),
-        sighted_at: record.sites.sightings.get(&peer.to_string()).map(|sighting| sighting.at),
-    };
+    let machine =
+        |peer: PeerId, report: &PeerReport, status: &SharedSiteStatus, stores, lacks_room: bool| SiteMachine {
+            peer,
+            status: status.clone(),
+            stores,
+            is_connected: peer == services.network.local() || table.peers.get(&peer).is_some_and(|row| row.connected),
+            is_full: lacks_room || full.contains(&peer),
+            sighted_at: record.sites.sightings.get(&peer.to_string()).map(|sighting| sighting.at),
+            unsaved_since: report.unsaved.iter().filter_map(|name| report.dates.folders.get(name)).min().copied(),
+        };
     let stores = services.store.takes_copies() && !services.repair.is_draining();
-    let own = machine(services.network.local(), &record.sites.own, stores, services.repair.health().is_full);
+    let own =
+        machine(services.network.local(), &record.own, &record.sites.own, stores, services.repair.health().is_full);
     let others = record.members(services);
-    let others = others.map(|(peer, report)| machine(peer, &report.site, report.stores, report.lacks_room));
+    let others = others.map(|(peer, report)| machine(peer, report, &report.site, report.stores, report.lacks_room));
     [own].into_iter().chain(others).collect()
 }
 
@@ -102,7 +107,9 @@ pub(crate) fn site_reports(node: &LocalNode) -> Vec<SiteReport> {
 pub(crate) fn backup_surviving(node: &LocalNode, sites: &[Site]) -> Option<String> {
     let facts = SiteFacts::of(node);
     let survives = |backup: &BackupLine, site: &Site| {
-        facts.contradiction(site).is_none() && facts.backups_outside(site).any(|outside| outside == backup)
+        facts.contradiction(site).is_none()
+            && facts.last_seen(site).is_none()
+            && facts.backups_outside(site).any(|outside| outside == backup)
     };
     let surviving = facts.backups.iter().find(|backup| {
         facts.backup_evidence(backup).is_some_and(|evidence| evidence.is_current)
@@ -144,6 +151,10 @@ impl<'a> SiteFacts<'a> {
         let outside = Vec::from_iter(self.machines.iter().filter(|machine| machine.is_outside(site)));
         let missing: u64 = outside.iter().filter_map(|machine| Some(machine.status.backlog?.bytes)).sum();
         let members = self.machines.iter().filter(|machine| machine.status.name == *site);
+        // A change that is still being uploaded is in no version, so the evidence does not cover it.
+        if let Some(time) = members.clone().filter_map(|machine| machine.unsaved_since).min() {
+            best.as_of = best.as_of.min(Some(date(time)));
+        }
         let mut machines = Vec::from_iter(members.map(|machine| self.name(machine)));
         machines.sort();
         SiteReport {
