@@ -322,9 +322,12 @@ async fn can_be_had_back(
     read: &mut BTreeMap<String, Tree>,
 ) -> Verdict {
     let trash = readable(CAN_BE_HAD_BACK, "the trash", client.command::<LsRemovedRequest>(json!({})).await)?;
-    let trashed = trash.into_iter().filter(|line| line.name.starts_with(name)).map(|line| (line.cid, true));
+    let trashed =
+        Vec::from_iter(trash.into_iter().filter(|line| line.name.starts_with(name)).map(|line| (line.cid, true)));
     let current = listed.iter().filter(|line| line.name.starts_with(name));
-    let (mut contents, mut is_all_read) = (BTreeSet::new(), true);
+    let mut contents = BTreeSet::new();
+    // If two removed folders have one CID, `history` returns only one of them.
+    let mut is_all_read = BTreeSet::from_iter(&trashed).len() == trashed.len();
     for (history, is_trashed) in current.map(|line| (format!("{}/{}", line.publisher, line.name), false)).chain(trashed)
     {
         let versions = readable(CAN_BE_HAD_BACK, &format!("the history of {history}"), client.history(&history).await)?;
