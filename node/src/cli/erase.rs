@@ -153,7 +153,9 @@ fn wait_line(name: &str, ErasureWaitLine { machine: peer, reason, online }: &Era
         ErasureWait::Confirmation => {
             format!("`{}` there, or the end of its trash period", command("erase --confirm {}", &[name]))
         }
-        ErasureWait::OwnVersions => "its own versions to be merged and rewritten".to_owned(),
+        ErasureWait::OwnVersions => {
+            "its own versions to be merged and rewritten, and any one-way folder there to lose the file".to_owned()
+        }
         ErasureWait::OtherVersions => "the rewritten versions of the other machines".to_owned(),
         ErasureWait::DepartedVersions => {
             "the versions of a machine that has left to be replaced or to expire".to_owned()

@@ -231,13 +231,21 @@ fn a_write_waits_for_a_directory_that_is_offline() {
     }
 }
 
-/// `nas` writes to two unrelated folders of one name, so its snapshots are listed under either.
 #[test]
-fn a_file_is_erased_from_the_snapshots_of_a_machine_with_two_folders() {
-    let trace = "pi archive; nas add docs/a; nas offline; nas add docs/b killed-30; pi library-remove docs/a hurried; \
-                 pi library-add docs/b; nas erase docs/b hurried";
-    if let Err(report) = check(730_190, steps::parse(trace), FinalRemoval::ThroughTrash) {
-        panic!("\n{report}");
+fn traces_that_left_an_erased_file() {
+    for trace in [
+        // `nas` writes to two unrelated folders of one name, so its snapshots are listed under either.
+        "pi archive; nas add docs/a; nas offline; nas add docs/b killed-30; pi library-remove docs/a hurried; \
+         pi library-add docs/b; nas erase docs/b hurried",
+        // The laptop's one-way folder is the losing side of a conflict, and still has the file.
+        "nas add docs/a; laptop offline; laptop add-into docs/a hurried; laptop sync docs/sub/d; \
+         nas add-with-policy docs/a hurried; nas erase docs/a hurried",
+    ] {
+        for seed in [730_190, 840_039] {
+            if let Err(report) = check(seed, steps::parse(trace), FinalRemoval::ThroughTrash) {
+                panic!("\n{report}");
+            }
+        }
     }
 }
 

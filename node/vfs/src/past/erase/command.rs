@@ -6,7 +6,7 @@ use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
-    catalogue::{Publication, Timeline},
+    catalogue::{Publication, Timeline, WriterKind},
 };
 
 use super::{
@@ -265,9 +265,16 @@ impl Past<'_> {
             current.entries.retain(|entry| erasures[0].request.paths.is_always_erased(&entry.path));
             tainted.retain(|version| !version.entries.is_empty());
         }
-        let current = tainted.iter().find(|version| is_new && line.is_active() && version.kept == *line.current());
-        for entry in current.iter().flat_map(|version| &version.entries) {
-            self.fs.check_removal(line.current(), &entry.path).await?;
+        let is_current = is_new && line.is_active() && tainted.iter().any(|version| version.kept == *line.current());
+        for version in &tainted {
+            let is_head = is_new && line.is_active() && line.heads().any(|head| *head == version.kept);
+            // A one-way folder would supply the file again, even as the losing side of a conflict.
+            let is_synced = version.kept.writer_kind() == Some(WriterKind::Sync);
+            if is_head && (is_synced || version.kept == *line.current()) {
+                for entry in &version.entries {
+                    self.fs.check_removal(&version.kept, &entry.path).await?;
+                }
+            }
         }
 
         let entries = || tainted.iter().flat_map(|version| version.entries.iter().map(move |entry| (version, entry)));
@@ -283,7 +290,7 @@ impl Past<'_> {
             name,
             paths: paths.into_iter().map(|(_, path)| path).collect(),
             versions: numbers.len() as u64,
-            is_current: current.is_some(),
+            is_current,
             survey: self.survey(line.current(), &tainted).await?,
             pins,
             departed: self.listed_machines().into_iter().filter(|machine| catalogue.has_departed(machine)).collect(),
