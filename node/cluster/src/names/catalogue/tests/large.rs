@@ -61,7 +61,9 @@ async fn oldest_arrival_outlasts_a_burst_of_later_ones() {
     let a = node(&fabric, 1).await;
     let (all, chosen) = (a.catalogue.arrivals(), a.catalogue.arrivals());
     for number in 1..=2000_u64 {
-        let version = Publication { time_milliseconds: number * 1000, ..publication(3, &number.to_string(), 1) };
+        let name = number.to_string();
+        let version = publication(3, &name, 1);
+        let version = Publication { name: Some(name), time_milliseconds: number * 1000, ..version };
         a.catalogue.ledger.receive(signed(3, NETWORK, version)).await;
     }
     a.catalogue.ledger.flushed().await.expect("it is on disk");
