@@ -12,7 +12,8 @@ slow_targets=(
 # These tests take minutes each, so `scripts/soak.sh` runs them instead of CI.
 longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/))
   | (binary(services) & test(/^office::year_|::each_promised_snapshot_of_three_years|::twenty_days_after_ransomware/))
-  | (binary(services) & test(/::a_busy_file_displaces_no_replaced_content/))
+  | (binary(simulation) & test(/^sites::nine_hundred_and_ninety_nine_nodes/))
+  | (binary(services) & test(/::a_busy_file_displaces_no_replaced_content|::two_households_swap_space_for_90_days/))
   | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_(a_prune|an_erasure))/))'
 
 fail() { echo "CI: $*" >&2 && exit 1; }
