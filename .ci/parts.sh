@@ -147,8 +147,10 @@ part_clients() {
   fi
   "$clients/restic" version
   "$clients/rclone" version | sed -n 1p
+  # These tests are slow, and what they check does not depend on the version of restic.
+  local faults='each_fault_of_each_file|kill|every_machine_knows|version_that_is_removed|reached_through_a_relay'
   PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines \
-    --filterset 'test(/^(clients|backup)::/) - test(litmus) - test(/each_fault_of_each_file|kill_at_each_request/)'
+    --filterset "test(/^(clients|backup)::/) - test(litmus) - test(/$faults/)"
 }
 
 part_benchmark() {
