@@ -89,6 +89,8 @@ record_kinds! {
         "may leave that change only in an earlier version";
     Retention: "retention/", Choice, "how long earlier versions are kept",
         "lets earlier versions be pruned to the number that is set now";
+    DeviceWritten: "device-written/", Choice, "a folder that a device has written to",
+        "lets a device's file be pruned after a day if this machine replaces it";
     EarlierKeep: "keep/", Choice, "how many versions are kept", "forgets that number";
     Deleted: "deleted/", Nothing, "which deleted files are in the trash", NO_LOSS;
     Dropped: "dropped/", Chunks, "a dropped version", "deletes that version";

@@ -263,6 +263,9 @@ impl Volume {
         for group in groups {
             admitted.push(self.admit(&tree, group, source, publisher.late).await.map(|()| Placed::default()));
         }
+        if source.device().is_some() {
+            fs.past().note_device_files(&tree.name).await?;
+        }
         if fs.is_in_two_way(&tree.head) {
             return self.edit_two_way(publisher, &tree, (groups, admitted), wait, source).await;
         }

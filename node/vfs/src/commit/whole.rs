@@ -240,6 +240,9 @@ impl<'a> WholeCommit<'a> {
         {
             return Err(FsError::Emptied { shown, name: name.to_owned() });
         }
+        if fs.login_mark().is_some() {
+            fs.past().note_device_files(name).await?;
+        }
         if before.active().any(is_two_way) {
             drop(publisher);
             let key = draft.wrapped_key.and_then(|wrapped| fs.unwrap_key(&wrapped));

@@ -1,9 +1,9 @@
-//! Attributes journalled writes to devices, and keeps a snapshot before a device replaces a file that it did not write.
+//! Attributes journalled writes to devices, and keeps a snapshot before a writer replaces a file that it did not write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use p2p_node_util::recent::RecentValues;
-use p2p_protocol::Cid;
+use p2p_protocol::{Cid, catalogue::WriterKind};
 
 use super::JournalEntry;
 use crate::{
@@ -15,9 +15,9 @@ use crate::{
 /// once would otherwise create one version per photo.
 const MAX_TURNS: usize = 4;
 
-/// Recently written file roots, each with the id of the login that wrote it. Any other file is treated as someone
-/// else's.
-pub(crate) type RecentPuts = RecentValues<(Cid, String), (), 256>;
+/// Recently written file roots, each with the id of the login that wrote it, or `None` for this machine. Any other
+/// file is treated as someone else's.
+pub(crate) type RecentPuts = RecentValues<(Cid, Option<String>), (), 256>;
 
 /// Returns how many of the oldest `writes` go into one version.
 pub(super) fn batch_length(writes: &[JournalEntry]) -> usize {
@@ -50,22 +50,29 @@ impl Fs {
     }
 
     /// Keeps `tree` for the trash period if a device replaces a file that it did not write, as when two phones both
-    /// upload `IMG_0001.JPG`. The caller holds the name's lock.
+    /// upload `IMG_0001.JPG`. The same applies to this machine's drive if the file may be a device's. The caller holds
+    /// the name's lock.
     pub(super) async fn keep_replaced(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<()> {
         let view = View::of(self, tree.clone());
         let own = &self.shared.recent_puts;
+        // A two-way state names each file's writer, so its handovers are found when its versions are pruned.
+        let has_unknown_writers = !tree.head.lineage.has_state && self.past().may_have_device_files(&tree.name);
         let mut replaced = Vec::new();
         for write in writes {
-            let Some(login) = &write.login else { continue };
+            let writer = match &write.login {
+                Some(login) => Some(login.id.clone()),
+                None if has_unknown_writers && write.kind == WriterKind::Drive => None,
+                None => continue,
+            };
             for edit in &write.edits {
                 let (TreeEdit::Put { path, .. } | TreeEdit::Move { to: path, .. }) = edit else { continue };
                 if let Some(old) = view.link(path).await?
-                    && own.get(&(old.cid, login.id.clone())).is_none()
+                    && own.get(&(old.cid, writer.clone())).is_none()
                 {
                     replaced.push((path.clone(), old.cid));
                 }
                 if let TreeEdit::Put { link, .. } = edit {
-                    own.insert((link.cid, login.id.clone()), ());
+                    own.insert((link.cid, writer.clone()), ());
                 }
             }
         }

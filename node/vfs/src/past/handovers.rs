@@ -41,7 +41,7 @@ pub(super) struct Handover {
 
 /// What is known about the writers of the files that a version replaced.
 enum WriterEvidence {
-    /// The versions that would show the writers are pruned, so any file may have changed hands.
+    /// The versions that would show the writers are pruned or do not record them, so any file may have changed hands.
     Missing,
     Entries(ChangedWriters),
     /// The last version by another machine. A file that it lacks was written afterwards.
@@ -75,6 +75,11 @@ impl Past<'_> {
         }
         if old.lineage.has_state && next.lineage.has_state {
             return Ok(self.fs.changed_writers(old, next).await?.map(WriterEvidence::Entries));
+        }
+        // An edit takes a snapshot before it replaces a device's file, but a whole tree does not.
+        let is_own_tree = !next.terms().is_edit && [old, next].iter().all(|of| of.publisher == self.fs.local());
+        if is_own_tree && self.may_have_device_files(next.name.as_deref().unwrap_or_default()) {
+            return Ok(Some(WriterEvidence::Missing));
         }
         if !is_shared {
             return Ok(None);

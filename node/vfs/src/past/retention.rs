@@ -30,7 +30,9 @@ use crate::{
 const RETENTION: RecordTable<RetentionRecord> = RecordTable::json(RecordKind::Retention);
 /// The last `--keep` value as recorded by older releases. This table is only read.
 const EARLIER_KEEP: RecordTable<u64> = RecordTable::number(RecordKind::EarlierKeep);
-pub(crate) const FORMATS: StoredFormats = &[&RETENTION, &EARLIER_KEEP];
+/// Marks the names that a device login has written to through this machine. Only a two-way name records which files.
+const DEVICE_WRITTEN: RecordTable<bool> = RecordTable::json(RecordKind::DeviceWritten);
+pub(crate) const FORMATS: StoredFormats = &[&RETENTION, &EARLIER_KEEP, &DEVICE_WRITTEN];
 
 /// Number of expiry checks per trash period. The interval is clamped to between one second and one hour.
 const CHECKS_PER_PERIOD: u64 = 24;
@@ -161,6 +163,22 @@ impl Past<'_> {
             snapshot = self.fs.deps.catalogue.keep_before_deletion(&tree.name, &tree.head).await?;
         }
         self.begin_trash_period(&tree.name, snapshot).await
+    }
+
+    /// Records that `name` may have files that a device wrote. Call it before publishing them, or a crash could leave
+    /// them unprotected.
+    pub(crate) async fn note_device_files(&self, name: &str) -> Result<()> {
+        let store = &self.fs.deps.store;
+        let key = DEVICE_WRITTEN.key(name, &[]);
+        if DEVICE_WRITTEN.get_readable(store, &key)?.is_none() {
+            DEVICE_WRITTEN.put(store, &key, &true).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a device has written to `name` through this machine, or the record of that is unreadable.
+    pub(crate) fn may_have_device_files(&self, name: &str) -> bool {
+        !matches!(DEVICE_WRITTEN.get(&self.fs.deps.store, &DEVICE_WRITTEN.key(name, &[])), Ok(None))
     }
 
     /// Keeps `version` under its own number for the trash period. The caller holds the name's lock.

@@ -129,6 +129,45 @@ async fn a_replaced_file_is_kept_although_the_version_that_added_it_is_pruned_fi
     assert_eq!(contents(&home, "notes", "text").await, ["over", "work"]);
 }
 
+/// Stores a file through WebDAV on the desk, in a version of its own.
+async fn upload(home: &Household, login: Login<'_>, name: &str, path: &str, text: &str) {
+    let client = home.on(DESK);
+    client.http(login, &format!("PUT /dav/{name}/{path}"), text.to_owned()).await.expect("it is stored");
+    client.library.fs().published(name).await.expect("it is published");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_devices_file_in_a_stored_folder_is_kept_whoever_replaces_it() {
+    let mut home = household().await;
+    let [phone, tablet] = [(); 2].map(|()| home.on(DESK).new_device(&[], false).1);
+    // Each replacement has its own folder, so that no snapshot serves two of them.
+    let names = ["by-device", "by-drive", "by-add"];
+    for name in names {
+        home.save(DESK, name, "first").await;
+        upload(&home, Login::App(&phone), name, "text", "work").await;
+    }
+    home.restart_with(DESK, |_| {}).await;
+    upload(&home, Login::App(&tablet), "by-device", "text", "over").await;
+    upload(&home, Login::Drive, "by-drive", "text", "over").await;
+    home.check_out(DESK, "by-add").await;
+    home.save(DESK, "by-add", "over").await;
+    for name in names {
+        for text in ["draft", "final"] {
+            upload(&home, Login::Drive, name, "own", text).await;
+        }
+        for number in 0..LATER_VERSIONS {
+            upload(&home, Login::Drive, name, &number.to_string(), "later").await;
+        }
+    }
+    prune(&mut home, [DESK, PI]).await;
+
+    for name in names {
+        let found = contents(&home, name, "text").await;
+        assert!(found.contains(&"work".to_owned()), "{name} has {found:?}");
+        assert_eq!(contents(&home, name, "own").await, ["final"], "{name}: a writer's own draft is pruned");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "CI runs it"]
 async fn a_busy_file_displaces_no_replaced_content() {
