@@ -16,7 +16,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication, WriterKind},
-    dag::{ChildLink, FileMetadata, attribute_path},
+    dag::{ChildLink, FileMetadata},
     seal::ContentKey,
 };
 use tokio::time::Instant;
@@ -243,7 +243,7 @@ impl Transaction {
     /// # Errors
     /// Fails if the attributes of `source` are unavailable.
     pub async fn carry_attributes(&mut self, path: &[String], source: &EditableTree, from: &[String]) -> Result<()> {
-        if let Some(link) = self.attributes_to_carry(source, from).await? {
+        if let Some(link) = self.attributes_to_carry(path, source, from).await? {
             self.put_attributes(path, link);
         }
         Ok(())
@@ -253,12 +253,25 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the attributes of `source` are unavailable.
-    pub async fn attributes_to_carry(&self, source: &EditableTree, from: &[String]) -> Result<Option<ChildLink>> {
-        if source.head.lineage.has_state || self.previous().is_some_and(|head| head.lineage.has_state) {
+    #[boxed]
+    pub async fn attributes_to_carry(
+        &self,
+        path: &[String],
+        source: &EditableTree,
+        from: &[String],
+    ) -> Result<Option<ChildLink>> {
+        if self.previous().is_some_and(|head| head.lineage.has_state) {
             return Ok(None);
         }
-        let Some(attributes) = View::of_attributes(&self.fs, source.clone()) else { return Ok(None) };
-        attributes.link(&attribute_path(from)).await
+        let target = async {
+            let tree = match &self.base {
+                TransactionBase::Head(tree) if self.author == Author::Command => (**tree).clone(),
+                // An unpublished move may have changed the owner of the target directory.
+                _ => self.fs.published(self.name()).await.ok()?,
+            };
+            Some((tree, path.to_vec()))
+        };
+        self.fs.attributes_for_other_tree(source, from, target).await
     }
 
     /// Puts a staged file at `path`, in place of any file there.

@@ -98,6 +98,8 @@ pub struct Placed {
     pub path: TreePath,
     /// Number of files that were replaced by other content.
     pub replaced: u64,
+    /// The root of the entry of each [`TreeEdit::Move`], in order. That of an edited directory is stale.
+    pub moved: Vec<Cid>,
 }
 
 /// What a put does if its path exists. It never drops a directory.

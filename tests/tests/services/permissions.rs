@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::Cursor,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::Path,
 };
 
@@ -229,4 +229,52 @@ async fn move_to_another_folder_keeps_extended_attributes() {
         let length = getxattr(home.machines.home(NAS, "other").join(way), "user.tag", &mut value).expect(way);
         assert_eq!(&value[..length], way.as_bytes());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn moved_entries_keep_inherited_owners() {
+    const ALICE: u32 = 61001;
+    const BOB: u32 = 61002;
+    if !p2p_node_platform::is_superuser() {
+        eprintln!("skipped: only the superuser can change owners");
+        return;
+    }
+    let home = Household::found(1).await;
+    let path = |path: &str| home.machines.home(NAS, path);
+    let give = |entry: &str, user: u32| chown(path(entry), Some(user), Some(user)).unwrap();
+    for file in ["command", "dav", "mount", "inner/text", "top/text", "far-command", "far-dav", "far-mount"] {
+        home.write(NAS, &format!("docs/alice/{file}"), "text");
+        give(&format!("docs/alice/{file}"), ALICE);
+    }
+    for directory in ["docs/alice", "docs/alice/inner", "docs/alice/top"] {
+        give(directory, ALICE);
+    }
+    for name in ["docs", "other"] {
+        home.write(NAS, &format!("{name}/bob/text"), "text");
+        give(&format!("{name}/bob"), BOB);
+        home.add(NAS, name, json!({ "name": name, "preserve": true })).await;
+    }
+
+    let nas = home.on(NAS);
+    let request = json!({ "sources": ["docs/alice/command", "docs/alice/inner"], "destination": "docs/bob/" });
+    nas.command::<MvRequest>(request).await.unwrap();
+    let request = json!({ "sources": ["docs/alice/far-command"], "destination": "other/bob/" });
+    nas.command::<MvRequest>(request).await.unwrap();
+    nas.http(Login::Drive, "MOVE /dav/docs/alice/dav /dav/docs/bob/dav", "").await.unwrap();
+    nas.http(Login::Drive, "MOVE /dav/docs/alice/far-dav /dav/other/bob/far-dav", "").await.unwrap();
+    let mount = Mounted::on(&nas).await;
+    mount.rename("docs/alice/mount", "docs/bob/mount").await.unwrap();
+    mount.rename("docs/alice/far-mount", "other/bob/far-mount").await.unwrap();
+    mount.rename("docs/alice/top", "top").await.unwrap();
+
+    for name in ["docs", "other", "top"] {
+        home.check_out(NAS, name).await;
+    }
+    let owner = |entry: &str| fs::metadata(path(entry)).expect(entry).uid();
+    let near = ["command", "dav", "mount", "inner", "inner/text"].map(|entry| format!("docs/bob/{entry}"));
+    let far = ["other/bob/far-command", "other/bob/far-dav", "other/bob/far-mount", "top/text"];
+    for entry in near.iter().map(String::as_str).chain(far) {
+        assert_eq!(owner(entry), ALICE, "{entry}");
+    }
+    assert_eq!(["docs/bob", "other/bob"].map(owner), [BOB; 2]);
 }

@@ -380,7 +380,8 @@ impl DavCall {
         } else {
             let link = fs.link_with_modes(&tree, from, entry.link).await?;
             let with_mode = if link == entry.link { self.with_mode_of(to, &entry).await? } else { None };
-            let attributes = if moves { self.begin(to).await?.attributes_to_carry(&tree, from).await? } else { None };
+            let attributes =
+                if moves { self.begin(to).await?.attributes_to_carry(inside, &tree, from).await? } else { None };
             let put = |transaction: &mut Transaction| {
                 transaction.put_logs(inside, &logs);
                 match with_mode {

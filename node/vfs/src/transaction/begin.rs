@@ -1,7 +1,6 @@
 //! Begins transactions by determining their parent version, encryption key and number of copies.
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_content::attributes::AttributePlace;
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     catalogue::{SharedName, VersionParent, check_name},
@@ -147,10 +146,7 @@ impl Fs {
         } else {
             self.check_key(source)?;
             let LocatedEntry { path, link, .. } = self.locate_entry(source, path).await?;
-            let mut attributes = None;
-            if let Some(root) = source.head.lineage.attributes.filter(|_| !source.head.lineage.has_state) {
-                attributes = AttributePlace::find(&self.nodes(source).source, root, &path, name).await?.link;
-            }
+            let attributes = self.attributes_for_other_tree(source, &path, async { None }).await?;
             NewRoot::Folder {
                 root: TreeRoots { content: link.cid, attributes: attributes.map(|link| link.cid) },
                 old: None,

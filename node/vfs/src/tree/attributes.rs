@@ -1,16 +1,26 @@
 //! Applies edits to a version's attribute tree, so that attributes are moved and deleted with their entry.
 //!
-//! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A file
-//! that inherits its owner from its directory takes the owner of the new directory when an edit moves it.
+//! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A moved
+//! entry keeps its owner: if it inherits one that it would not inherit at the target, the owner is recorded on it.
+
+use std::ops::Range;
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_protocol::{
-    Cid,
-    dag::{DirectoryEditor, PathChange, attribute_path},
+    Cid, Codec,
+    dag::{ChildLink, DirectoryEditor, EntryAttributes, OWN_ATTRIBUTES, PathChange, attribute_path},
 };
 
-use super::{DraftNodes, Placed, TreeDraft, TreeEdit, TreeRoots, WhenTaken, apply_groups};
+use super::{
+    DraftNodes, EditableTree, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, WhenTaken, apply_groups, attribute_root,
+};
 use crate::{Fs, FsError, Result};
+
+/// Size of the smallest leaf with an owner: the flags and two ids. A leaf with only a mode is smaller, and is not read.
+const MIN_OWNER_LEAF_BYTES: u64 = 9;
+
+/// A user id and a group id.
+type Owner = (u32, u32);
 
 impl Fs {
     /// Applies one group of `edits` to the tree at `start`, or to an empty folder, and to its attribute tree.
@@ -53,7 +63,19 @@ impl Fs {
         let mut draft = TreeDraft::new(nodes.clone(), start);
         let edit = async {
             for (group, placed) in done {
+                let mut moved = placed.moved.iter();
                 for (at, edit) in group.iter().enumerate() {
+                    if let TreeEdit::Move { from, to, .. } = edit
+                        && let Some(content) = moved.next()
+                    {
+                        match Box::pin(keep_owner(&mut draft, &attribute_path(from), &attribute_path(to), *content))
+                            .await
+                        {
+                            // One lost leaf must not cause the whole attribute tree to be dropped.
+                            Err(why) if self.is_lost(&why) => {}
+                            kept => kept?,
+                        }
+                    }
                     // For the last edit, use the final path, because the preceding put may have chosen a different
                     // name.
                     follow(&mut draft, edit, (at + 1 == group.len()).then_some(&placed.path[..])).await?;
@@ -67,6 +89,97 @@ impl Fs {
             edited => edited.map(|(nodes, root)| (nodes, Some(root))),
         }
     }
+
+    /// Returns the stored attribute subtree for the entry `from` of `source` in another tree. The subtree records the
+    /// entry's inherited owner, unless `target` resolves to a tree and a path at which the entry would inherit it too.
+    /// `target` is awaited only if the entry inherits an owner.
+    pub(crate) async fn attributes_for_other_tree(
+        &self,
+        source: &EditableTree,
+        from: &[String],
+        target: impl Future<Output = Option<(EditableTree, TreePath)>>,
+    ) -> Result<Option<ChildLink>> {
+        let Some(root) = attribute_root(&source.head) else { return Ok(None) };
+        let mut draft = TreeDraft::new(self.nodes(source), root);
+        let path = attribute_path(from);
+        let Some(owner) = inherited_owner(&mut draft, &path, 0..path.len()).await? else {
+            return draft.link(&path).await;
+        };
+        if let Some((tree, to)) = target.await
+            && let Some(root) = attribute_root(&tree.head)
+        {
+            let mut other = TreeDraft::new(self.nodes(&tree), root);
+            // Recording the owner is always correct, so an unreadable target is not an error.
+            if inherited_owner(&mut other, &attribute_path(&to), 0..to.len()).await.unwrap_or(None) == Some(owner) {
+                return draft.link(&path).await;
+            }
+        }
+        let content = self.locate_entry(source, from).await?.link.cid;
+        record_owner(&mut draft, &path, owner, content).await?;
+        let (nodes, root) = draft.finish().await?;
+        self.store_locally(nodes.clone(), source.head.replicas).await?;
+        TreeDraft::new(nodes, root).link(&path).await
+    }
+}
+
+/// Records the inherited owner of the entry at `from`, whose root is `content`, if it would inherit another at `to`.
+async fn keep_owner(draft: &mut TreeDraft<FetchJob>, from: &[String], to: &[String], content: Cid) -> Result<()> {
+    // The directories above both paths, starting with the root, matter only if the remaining ones differ in owner.
+    let shared = 1 + from.iter().zip(to).take_while(|(from, to)| from == to).count();
+    let old = inherited_owner(draft, from, shared..from.len()).await?;
+    let new = inherited_owner(draft, to, shared..to.len()).await?;
+    if old == new {
+        return Ok(());
+    }
+    let above = inherited_owner(draft, from, 0..shared).await?;
+    match old.or(above) {
+        Some(owner) if Some(owner) != new.or(above) => record_owner(draft, from, owner, content).await,
+        _ => Ok(()),
+    }
+}
+
+/// Returns the owner of the deepest directory above `path` that records one, among those at `depths`.
+async fn inherited_owner(
+    draft: &mut TreeDraft<FetchJob>,
+    path: &[String],
+    depths: Range<usize>,
+) -> Result<Option<Owner>> {
+    for depth in depths.rev() {
+        if let Some(leaf) = draft.link(&own_leaf(&path[..depth])).await?
+            && leaf.tsize >= MIN_OWNER_LEAF_BYTES
+        {
+            let chunk = draft.nodes.read(leaf.cid).await?;
+            if let Some(owner) = EntryAttributes::decode(chunk.bytes()).and_then(|own| own.owner) {
+                return Ok(Some(owner));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Records `owner` for the entry at `path`, whose root is `content`, unless it records an owner already.
+async fn record_owner(draft: &mut TreeDraft<FetchJob>, path: &[String], owner: Owner, content: Cid) -> Result<()> {
+    let is_directory = match draft.link(path).await? {
+        Some(link) => link.cid.codec != Codec::Raw,
+        // Unreadable content must stay movable, and readers accept the layout of a directory for any entry.
+        None => draft.nodes.is_directory(content).await.unwrap_or(true),
+    };
+    let path = if is_directory { own_leaf(path) } else { path.to_vec() };
+    let own = match draft.link(&path).await? {
+        Some(leaf) => EntryAttributes::decode(draft.nodes.read(leaf.cid).await?.bytes()),
+        None => Some(EntryAttributes::default()),
+    };
+    // A leaf in the format of a later release, or one that would become too large, is left unchanged.
+    let own = own.filter(|own| own.owner.is_none());
+    let Some(bytes) = own.and_then(|own| EntryAttributes { owner: Some(owner), ..own }.encode()) else { return Ok(()) };
+    let link = draft.nodes.write_leaf(bytes)?;
+    let parent = TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true };
+    apply_within_limits(draft, &[parent, TreeEdit::Put { path, link, taken: WhenTaken::Replace }]).await
+}
+
+/// Returns the path of the leaf that holds a directory's own attributes.
+fn own_leaf(directory: &[String]) -> TreePath {
+    [directory, &[OWN_ATTRIBUTES.to_owned()]].concat()
 }
 
 async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option<&[String]>) -> Result<()> {
@@ -101,7 +214,11 @@ async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option
     if let Some(last) = last {
         edits.extend([TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true }, last]);
     }
-    match draft.apply_all(&edits).await {
+    apply_within_limits(draft, &edits).await
+}
+
+async fn apply_within_limits(draft: &mut TreeDraft<FetchJob>, edits: &[TreeEdit]) -> Result<()> {
+    match draft.apply_all(edits).await {
         // Names are longer in the attribute tree. If that pushes a path over a limit, the entry gets no attributes.
         Err(FsError::NotFolder(_) | FsError::BadPath { .. }) => Ok(()),
         applied => applied.map(drop),

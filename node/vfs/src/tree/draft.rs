@@ -173,7 +173,7 @@ struct DraftDirectory {
 /// A tree with the edits made so far.
 #[derive(Clone)]
 pub(crate) struct TreeDraft<S> {
-    nodes: DraftNodes<S>,
+    pub(super) nodes: DraftNodes<S>,
     root: Cid,
     /// The loaded directories, which always include their ancestors. A parent's link to an open directory is stale
     /// until the draft is closed.
@@ -183,6 +183,8 @@ pub(crate) struct TreeDraft<S> {
     is_touched: bool,
     /// The number of files that the current group has replaced.
     replaced: u64,
+    /// The roots of the entries that the current group has moved.
+    moved: Vec<Cid>,
     /// Whether the writer of the current group supplies modes of its own.
     has_modes: bool,
     /// The numbered names that files were given because their paths were taken, by original path.
@@ -223,6 +225,7 @@ impl<S: ChunkSource> TreeDraft<S> {
             open_entries: 0,
             is_touched: false,
             replaced: 0,
+            moved: Vec::new(),
             has_modes: false,
             numbered: HashMap::new(),
         }
@@ -334,11 +337,12 @@ impl<S: ChunkSource> TreeDraft<S> {
     pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
         let mut path = TreePath::new();
         self.replaced = 0;
+        self.moved.clear();
         self.has_modes = edits.iter().any(|edit| matches!(edit, TreeEdit::Attributes { .. }));
         for edit in edits.iter().filter(|edit| !matches!(edit, TreeEdit::Attributes { .. })) {
             path = self.apply(edit).await?;
         }
-        Ok(Placed { path, replaced: self.replaced })
+        Ok(Placed { path, replaced: self.replaced, moved: std::mem::take(&mut self.moved) })
     }
 
     async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
@@ -424,6 +428,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
         // Remove the entry first, so that it can be renamed to another Unicode form of its own name.
         self.set(&from, None)?;
+        self.moved.push(link.cid);
         let inside: Vec<_> = self.open.extract_if(.., |open, _| open.starts_with(&from)).collect();
         let to = self.put(to, link, if replace { WhenTaken::Replace } else { WhenTaken::Refuse }).await?;
         self.open.extend(inside.into_iter().map(|(path, open)| ([&to[..], &path[from.len()..]].concat(), open)));

@@ -137,11 +137,17 @@ impl Fs {
             draft.default_mode(&path, mode).await?;
         }
         let (nodes, root) = draft.finish().await?;
+        self.store_locally(nodes, replicas).await?;
+        Ok(root)
+    }
+
+    /// Stores the new `nodes` on this machine. The commit that links them makes their other copies.
+    pub(super) async fn store_locally(&self, nodes: DraftNodes<FetchJob>, replicas: u8) -> Result<()> {
         let options = ReplicationOptions { local: true, ..CopyWait::default().replication(replicas) };
         let job = self.deps.replicate.begin_staging(options).await;
         job.submit_nodes(nodes.made.into_values().collect()).await?;
         job.finish().await?;
-        Ok(root)
+        Ok(())
     }
 }
 
