@@ -266,6 +266,8 @@ async fn moved_entries_keep_inherited_owners() {
     mount.rename("docs/alice/mount", "docs/bob/mount").await.unwrap();
     mount.rename("docs/alice/far-mount", "other/bob/far-mount").await.unwrap();
     mount.rename("docs/alice/top", "top").await.unwrap();
+    home.rm(NAS, "docs/alice").await;
+    home.restore(NAS, "docs@1/alice/command").await;
 
     for name in ["docs", "other", "top"] {
         home.check_out(NAS, name).await;
@@ -276,5 +278,6 @@ async fn moved_entries_keep_inherited_owners() {
     for entry in near.iter().map(String::as_str).chain(far) {
         assert_eq!(owner(entry), ALICE, "{entry}");
     }
+    assert_eq!(owner("docs/alice/command"), ALICE, "it is restored without its directory");
     assert_eq!(["docs/bob", "other/bob"].map(owner), [BOB; 2]);
 }

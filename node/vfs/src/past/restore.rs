@@ -1,8 +1,7 @@
 //! Restores paths from a version, from the trash, or from a version that a user has dropped.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, future::ready};
 
-use p2p_node_content::attributes::AttributePlace;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{Publication, WriterKind},
@@ -140,12 +139,9 @@ impl Past<'_> {
             if member == path {
                 transaction.put(&path, entry.link, WhenTaken::Refuse);
             }
-            if let Some(root) = source.head.lineage.attributes {
-                let kept_at = then.locate(&member);
-                let place = AttributePlace::find(&self.fs.nodes(source).source, root, &kept_at, &restored).await?;
-                if let Some(link) = place.link {
-                    transaction.put_attributes(&member, link);
-                }
+            let target = ready(Some((now.tree().clone(), member.clone())));
+            if let Some(link) = self.fs.attributes_for_other_tree(source, &then.locate(&member), target).await? {
+                transaction.put_attributes(&member, link);
             }
             paths.insert(member);
         }
