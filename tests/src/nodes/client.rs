@@ -256,10 +256,12 @@ impl Client {
     /// pending writes to be published.
     pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 6] {
         let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
+        // An office program's lock file ends in `#`.
+        let in_url = file.replace('#', "%23");
         [
-            ("the drive", self.http(Login::Drive, &format!("GET /dav/{file}"), "").await),
+            ("the drive", self.http(Login::Drive, &format!("GET /dav/{in_url}"), "").await),
             ("the mount", Mounted::on(self).await.read(file).await.map_err(Failure::from)),
-            ("the dashboard", self.http(Login::Dashboard, &format!("GET /content/{file}"), "").await),
+            ("the dashboard", self.http(Login::Dashboard, &format!("GET /content/{in_url}"), "").await),
             ("cat", self.cat(file).await),
             ("the library", library.await),
             ("a link", async { self.download(&self.share(file).await?).await }.await),

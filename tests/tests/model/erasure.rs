@@ -112,11 +112,9 @@ pub async fn erase(world: &mut World, step: &Step) -> Verdict {
     let announced = Vec::from_iter(plan.paths.iter().filter_map(|shown| Some(shown.split_once('/')?.1)));
     let mut freed = BTreeSet::new();
     for file @ (other, content) in before.keys().filter(|file| !after.contains_key(file)) {
-        require!(
-            OTHERS_ARE_KEPT,
-            announced.contains(&&**other),
-            "{other} has lost {content:.20}, erasing {announced:?}"
-        );
+        // An erased path may have been a directory in earlier versions.
+        let is_announced = announced.iter().any(|path| std::path::Path::new(other).starts_with(path));
+        require!(OTHERS_ARE_KEPT, is_announced, "{other} has lost {content:.20}, erasing {announced:?}");
         freed.extend(&chunks[file]);
         // An erased content leaves the disks although no version has it.
         for saves in &mut world.two_way.on_disks {
