@@ -55,9 +55,7 @@ impl Fs {
         let moved = self.open_version(line.current().clone())?;
         self.check_movable(&moved)?;
         self.end_copy_settings(&target).await?;
-        if self.past().may_have_device_files(&tree.name) {
-            self.past().note_device_files(&name).await?;
-        }
+        self.past().carry_device_files(&tree.name, &name).await?;
         let current = catalogue.publish_history(line, &name, self.past().policy_of(line)).await?;
         self.past().begin_retention(&name).await?;
         if let Some(renamed) = catalogue.writable(&name).timeline_of(&current)

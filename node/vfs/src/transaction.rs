@@ -249,7 +249,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns the link that [`carry_attributes`](Self::carry_attributes) would put.
+    /// Returns the link that [`carry_attributes`](Self::carry_attributes) would put. Also records that the name may
+    /// now have a device's files, if `source` may.
     ///
     /// # Errors
     /// Fails if the attributes of `source` are unavailable.
@@ -263,6 +264,7 @@ impl Transaction {
         if self.previous().is_some_and(|head| head.lineage.has_state) {
             return Ok(None);
         }
+        self.fs.past().carry_device_files(&source.name, self.name()).await?;
         let target = async {
             let tree = match &self.base {
                 TransactionBase::Head(tree) if self.author == Author::Command => (**tree).clone(),

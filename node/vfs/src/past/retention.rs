@@ -176,6 +176,11 @@ impl Past<'_> {
         Ok(())
     }
 
+    /// Passes that record on to `target`, before files are moved there from `source`.
+    pub(crate) async fn carry_device_files(&self, source: &str, target: &str) -> Result<()> {
+        if self.may_have_device_files(source) { self.note_device_files(target).await } else { Ok(()) }
+    }
+
     /// Returns whether a device has written to `name` through this machine, or the record of that is unreadable.
     pub(crate) fn may_have_device_files(&self, name: &str) -> bool {
         !matches!(DEVICE_WRITTEN.get(&self.fs.deps.store, &DEVICE_WRITTEN.key(name, &[])), Ok(None))

@@ -140,6 +140,7 @@ impl Fs {
     #[boxed]
     pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
         let mut transaction = self.begin_new(name).await?;
+        self.past().carry_device_files(&source.name, name).await?;
         // A copy of a two-way name is an ordinary name, without the two-way state.
         let root = if path.is_empty() && !source.head.lineage.has_state {
             NewRoot::Copy(Box::new(source.head.clone()))

@@ -141,14 +141,18 @@ async fn a_devices_file_in_a_stored_folder_is_kept_whoever_replaces_it() {
     let mut home = household().await;
     let [phone, tablet] = [(); 2].map(|()| home.on(DESK).new_device(&[], false).1);
     // Each replacement has its own folder, so that no snapshot serves two of them.
-    let names = ["by-device", "by-drive", "by-add"];
-    for name in names {
+    let names = ["by-device", "by-drive", "by-add", "moved"];
+    for name in ["by-device", "by-drive", "by-add", "inbox"] {
         home.save(DESK, name, "first").await;
         upload(&home, Login::App(&phone), name, "text", "work").await;
     }
+    home.save(DESK, "moved", "first").await;
+    run(&mut home, DESK, "mv --force inbox/text moved/text").await;
     home.restart_with(DESK, |_| {}).await;
     upload(&home, Login::App(&tablet), "by-device", "text", "over").await;
-    upload(&home, Login::Drive, "by-drive", "text", "over").await;
+    for name in ["by-drive", "moved"] {
+        upload(&home, Login::Drive, name, "text", "over").await;
+    }
     home.check_out(DESK, "by-add").await;
     home.save(DESK, "by-add", "over").await;
     for name in names {
