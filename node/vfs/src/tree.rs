@@ -98,8 +98,17 @@ pub struct Placed {
     pub path: TreePath,
     /// Number of files that were replaced by other content.
     pub replaced: u64,
-    /// The root of the entry of each [`TreeEdit::Move`], in order. That of an edited directory is stale.
-    pub moved: Vec<Cid>,
+    /// The entry of each [`TreeEdit::Move`], in order.
+    pub moved: Vec<MovedEntry>,
+}
+
+/// An entry that an edit has moved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MovedEntry {
+    /// Its root, which is stale for an edited directory.
+    root: Cid,
+    /// Whether its new path was taken.
+    replaces: bool,
 }
 
 /// What a put does if its path exists. It never drops a directory.

@@ -235,6 +235,8 @@ async fn move_to_another_folder_keeps_extended_attributes() {
 async fn moved_entries_keep_inherited_owners() {
     const ALICE: u32 = 61001;
     const BOB: u32 = 61002;
+    const SAVED_OVER: [&str; 4] =
+        ["docs/bob/by-command", "docs/bob/by-dav", "docs/bob/by-mount", "other/bob/by-command"];
     if !p2p_node_platform::is_superuser() {
         eprintln!("skipped: only the superuser can change owners");
         return;
@@ -249,6 +251,12 @@ async fn moved_entries_keep_inherited_owners() {
     for directory in ["docs/alice", "docs/alice/inner", "docs/alice/top"] {
         give(directory, ALICE);
     }
+    for file in SAVED_OVER {
+        home.write(NAS, file, "old");
+        give(file, BOB);
+    }
+    fs::set_permissions(home.write(NAS, "plain/text", "old"), fs::Permissions::from_mode(0o600)).unwrap();
+    home.add(NAS, "plain", json!({ "name": "plain" })).await;
     for name in ["docs", "other"] {
         home.write(NAS, &format!("{name}/bob/text"), "text");
         give(&format!("{name}/bob"), BOB);
@@ -266,10 +274,21 @@ async fn moved_entries_keep_inherited_owners() {
     mount.rename("docs/alice/mount", "docs/bob/mount").await.unwrap();
     mount.rename("docs/alice/far-mount", "other/bob/far-mount").await.unwrap();
     mount.rename("docs/alice/top", "top").await.unwrap();
+    for target in SAVED_OVER.into_iter().chain(["plain/text"]) {
+        nas.http(Login::Drive, "PUT /dav/docs/alice/temporary", "new").await.unwrap();
+        if target.ends_with("dav") {
+            nas.http(Login::Drive, &format!("MOVE /dav/docs/alice/temporary /dav/{target}"), "").await.unwrap();
+        } else if target.ends_with("mount") {
+            Mounted::on(&nas).await.rename("docs/alice/temporary", target).await.unwrap();
+        } else {
+            let request = json!({ "sources": ["docs/alice/temporary"], "destination": target, "force": true });
+            nas.command::<MvRequest>(request).await.unwrap();
+        }
+    }
     home.rm(NAS, "docs/alice").await;
     home.restore(NAS, "docs@1/alice/command").await;
 
-    for name in ["docs", "other", "top"] {
+    for name in ["docs", "other", "top", "plain"] {
         home.check_out(NAS, name).await;
     }
     let owner = |entry: &str| fs::metadata(path(entry)).expect(entry).uid();
@@ -278,6 +297,10 @@ async fn moved_entries_keep_inherited_owners() {
     for entry in near.iter().map(String::as_str).chain(far) {
         assert_eq!(owner(entry), ALICE, "{entry}");
     }
-    assert_eq!(owner("docs/alice/command"), ALICE, "it is restored without its directory");
+    assert_eq!(["docs/alice", "docs/alice/command"].map(owner), [ALICE; 2], "only the file was restored");
+    for file in SAVED_OVER {
+        assert_eq!(owner(file), BOB, "{file}");
+    }
+    assert_eq!(fs::metadata(path("plain/text")).unwrap().mode() & 0o777, 0o600);
     assert_eq!(["docs/bob", "other/bob"].map(owner), [BOB; 2]);
 }

@@ -12,7 +12,7 @@ use super::{removed::FormerTree, rules::batches::BatchKind};
 use crate::{
     Durability, FsError, Past, Receipt, Result, Transaction,
     database::database_of_log,
-    tree::{TreePath, WhenTaken, join_path},
+    tree::{EditableTree, TreePath, WhenTaken, join_path},
 };
 
 /// What a reference asks to restore.
@@ -121,16 +121,22 @@ impl Past<'_> {
             return Err(FsError::LogOfOther { log: restored, database: join_path(&then.reference, &database) });
         }
         transaction.mkdir(&path[..path.len() - 1], true);
-        // Restore the modes of missing parent folders, so that a private folder stays private.
+        // Restore the modes and owners of missing parent folders, so that a private folder stays its owner's.
         for above in (1..path.len()).map(|end| &path[..end]) {
             if entry.annotation.metadata.mode.is_some()
                 && now.link(above).await?.is_none()
-                && let Some(metadata) = self.former_metadata(&now.tree().name, &then, above).await
+                && let Some((metadata, tree, place)) = self.former_folder(&now.tree().name, &then, above).await
             {
                 transaction.set_directory(above, metadata);
+                if tree.content_key() == source.content_key()
+                    && let Some(link) = self.fs.owner_of_directory(&tree, &place).await?
+                {
+                    transaction.put_attributes(above, link);
+                }
             }
         }
-        if now.link(&path).await?.is_some() {
+        let exists = now.link(&path).await?.is_some();
+        if exists {
             transaction.remove(&path);
         }
         let logs = then.view.logs_of(&then.locate(&path)).await?;
@@ -139,7 +145,8 @@ impl Past<'_> {
             if member == path {
                 transaction.put(&path, entry.link, WhenTaken::Refuse);
             }
-            let target = ready(Some((now.tree().clone(), member.clone())));
+            // A restored entry takes nothing from the one that it replaces.
+            let target = ready((!exists).then(|| (now.tree().clone(), member.clone())));
             if let Some(link) = self.fs.attributes_for_other_tree(source, &then.locate(&member), target).await? {
                 transaction.put_attributes(&member, link);
             }
@@ -148,15 +155,22 @@ impl Past<'_> {
         Ok(restored)
     }
 
-    /// Returns the mode and time of a deleted folder. In the trash, a folder that is only the parent of a deleted file
-    /// has neither, so the folder's own last version is consulted.
-    async fn former_metadata(&self, name: &str, then: &FormerTree, folder: &[String]) -> Option<FileMetadata> {
-        let metadata = then.view.lookup(&then.locate(folder)).await.ok()??.annotation.metadata;
+    /// Returns the mode and time of a deleted folder, and a tree and a path that have it. In the trash, a folder that is
+    /// only the parent of a deleted file has neither mode nor time, so the folder's own last version is consulted.
+    async fn former_folder(
+        &self,
+        name: &str,
+        then: &FormerTree,
+        folder: &[String],
+    ) -> Option<(FileMetadata, EditableTree, TreePath)> {
+        let place = then.locate(folder);
+        let metadata = then.view.lookup(&place).await.ok()??.annotation.metadata;
         if metadata.mode.is_some() {
-            return Some(metadata);
+            return Some((metadata, then.view.tree().clone(), place));
         }
         let last = self.find_path_to_restore(&join_path(name, folder)).await.ok()?.source;
-        Some(last.view.lookup(&last.locate(folder)).await.ok()??.annotation.metadata)
+        let place = last.locate(folder);
+        Some((last.view.lookup(&place).await.ok()??.annotation.metadata, last.view.tree().clone(), place))
     }
 
     async fn find_path_to_restore(&self, reference: &str) -> Result<PathToRestore> {

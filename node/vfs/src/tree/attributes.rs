@@ -1,7 +1,8 @@
 //! Applies edits to a version's attribute tree, so that attributes are moved and deleted with their entry.
 //!
 //! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A moved
-//! entry keeps its owner: if it inherits one that it would not inherit at the target, the owner is recorded on it.
+//! entry keeps its owner: if it inherits one that it would not inherit at the target, the owner is recorded on it. A
+//! file without attributes that is moved over another counts as a save through a temporary file, and so as a replacement.
 
 use std::ops::Range;
 
@@ -12,9 +13,10 @@ use p2p_protocol::{
 };
 
 use super::{
-    DraftNodes, EditableTree, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, WhenTaken, apply_groups, attribute_root,
+    DraftNodes, EditableTree, MovedEntry, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, WhenTaken, apply_groups,
+    attribute_root,
 };
-use crate::{Fs, FsError, Result};
+use crate::{Fs, FsError, Result, View};
 
 /// Size of the smallest leaf with an owner: the flags and two ids. A leaf with only a mode is smaller, and is not read.
 const MIN_OWNER_LEAF_BYTES: u64 = 9;
@@ -66,10 +68,12 @@ impl Fs {
                 let mut moved = placed.moved.iter();
                 for (at, edit) in group.iter().enumerate() {
                     if let TreeEdit::Move { from, to, .. } = edit
-                        && let Some(content) = moved.next()
+                        && let Some(entry) = moved.next()
                     {
-                        match Box::pin(keep_owner(&mut draft, &attribute_path(from), &attribute_path(to), *content))
-                            .await
+                        let is_cleared = |edit: &TreeEdit| matches!(edit, TreeEdit::Remove { path } if path == to);
+                        let entry =
+                            MovedEntry { replaces: entry.replaces || group[..at].iter().any(is_cleared), ..*entry };
+                        match Box::pin(keep_owner(&mut draft, &attribute_path(from), &attribute_path(to), entry)).await
                         {
                             // One lost leaf must not cause the whole attribute tree to be dropped.
                             Err(why) if self.is_lost(&why) => {}
@@ -108,6 +112,9 @@ impl Fs {
         if let Some((tree, to)) = target.await
             && let Some(root) = attribute_root(&tree.head)
         {
+            if draft.link(&path).await?.is_none() && View::of(self, tree.clone()).link(&to).await?.is_some() {
+                return Ok(None);
+            }
             let mut other = TreeDraft::new(self.nodes(&tree), root);
             // Recording the owner is always correct, so an unreadable target is not an error.
             if inherited_owner(&mut other, &attribute_path(&to), 0..to.len()).await.unwrap_or(None) == Some(owner) {
@@ -120,10 +127,30 @@ impl Fs {
         self.store_locally(nodes.clone(), source.head.replicas).await?;
         TreeDraft::new(nodes, root).link(&path).await
     }
+
+    /// Returns a stored attribute subtree that has only the owner of the directory at `path` in `source`, if it has one.
+    pub(crate) async fn owner_of_directory(&self, source: &EditableTree, path: &[String]) -> Result<Option<ChildLink>> {
+        let Some(root) = attribute_root(&source.head) else { return Ok(None) };
+        let mut nodes = self.nodes(source);
+        let mut draft = TreeDraft::new(nodes.clone(), root);
+        let Some(owner) = inherited_owner(&mut draft, &attribute_path(path), 0..path.len() + 1).await? else {
+            return Ok(None);
+        };
+        let empty = nodes.write(DirectoryEditor::default()).await?.cid;
+        let mut draft = TreeDraft::new(nodes, empty);
+        let name = path[path.len() - 1..].to_vec();
+        record_owner(&mut draft, &name, owner, empty).await?;
+        let (nodes, root) = draft.finish().await?;
+        self.store_locally(nodes.clone(), source.head.replicas).await?;
+        TreeDraft::new(nodes, root).link(&name).await
+    }
 }
 
-/// Records the inherited owner of the entry at `from`, whose root is `content`, if it would inherit another at `to`.
-async fn keep_owner(draft: &mut TreeDraft<FetchJob>, from: &[String], to: &[String], content: Cid) -> Result<()> {
+/// Records the inherited owner of the `entry` at `from`, if it would inherit another at `to`.
+async fn keep_owner(draft: &mut TreeDraft<FetchJob>, from: &[String], to: &[String], entry: MovedEntry) -> Result<()> {
+    if entry.replaces && draft.link(from).await?.is_none() {
+        return Ok(());
+    }
     // The directories above both paths, starting with the root, matter only if the remaining ones differ in owner.
     let shared = 1 + from.iter().zip(to).take_while(|(from, to)| from == to).count();
     let old = inherited_owner(draft, from, shared..from.len()).await?;
@@ -133,7 +160,7 @@ async fn keep_owner(draft: &mut TreeDraft<FetchJob>, from: &[String], to: &[Stri
     }
     let above = inherited_owner(draft, from, 0..shared).await?;
     match old.or(above) {
-        Some(owner) if Some(owner) != new.or(above) => record_owner(draft, from, owner, content).await,
+        Some(owner) if Some(owner) != new.or(above) => record_owner(draft, from, owner, entry.root).await,
         _ => Ok(()),
     }
 }

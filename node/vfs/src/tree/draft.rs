@@ -18,7 +18,8 @@ use p2p_protocol::{
 };
 
 use super::{
-    LocatedEntry, PathChange, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path, numbered_name,
+    LocatedEntry, MovedEntry, PathChange, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path,
+    numbered_name,
 };
 use crate::{FsError, Result};
 
@@ -183,8 +184,8 @@ pub(crate) struct TreeDraft<S> {
     is_touched: bool,
     /// The number of files that the current group has replaced.
     replaced: u64,
-    /// The roots of the entries that the current group has moved.
-    moved: Vec<Cid>,
+    /// The entries that the current group has moved.
+    moved: Vec<MovedEntry>,
     /// Whether the writer of the current group supplies modes of its own.
     has_modes: bool,
     /// The numbered names that files were given because their paths were taken, by original path.
@@ -422,13 +423,13 @@ impl<S: ChunkSource> TreeDraft<S> {
 
     async fn rename(&mut self, from: &[String], to: &[String], replace: bool) -> Result<TreePath> {
         let (from, link) = self.existing(from).await?;
-        let (target, _) = self.locate(to).await?;
+        let (target, old) = self.locate(to).await?;
         if target.starts_with(&from) && target != from {
             return Err(FsError::IntoItself(self.shown(&from)));
         }
         // Remove the entry first, so that it can be renamed to another Unicode form of its own name.
         self.set(&from, None)?;
-        self.moved.push(link.cid);
+        self.moved.push(MovedEntry { root: link.cid, replaces: old.is_some() && target != from });
         let inside: Vec<_> = self.open.extract_if(.., |open, _| open.starts_with(&from)).collect();
         let to = self.put(to, link, if replace { WhenTaken::Replace } else { WhenTaken::Refuse }).await?;
         self.open.extend(inside.into_iter().map(|(path, open)| ([&to[..], &path[from.len()..]].concat(), open)));
