@@ -151,7 +151,7 @@ impl FsError {
         matches!(self, Self::Read(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NotCidOrName(_)))
     }
 
-    /// Returns whether the cause lies in the machines, so that the same operation on the same content may succeed later.
+    /// Returns whether the cause lies in the machines, so that the same operation may succeed later.
     /// That includes a task that has panicked, which cannot be told from one that a shutdown has cancelled.
     pub(crate) fn is_temporary(&self) -> bool {
         use ReadError::{Missing, NoSpace, Stopped, Store, Unfinished};

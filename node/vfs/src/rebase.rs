@@ -55,6 +55,16 @@ pub(crate) struct UnsettledVersion {
     since: LocalTime,
 }
 
+impl UnsettledVersion {
+    /// Returns whether `head` of `line` is or replaces the version that was edited.
+    fn has_base_in(&self, line: &Timeline, head: &Publication) -> bool {
+        let (publisher, number, root) = self.base;
+        // If the base came from a restored data directory, it was renumbered, and its number is another version's.
+        let is_other = |of: &Publication| of.version == number && of.root != root && of.lineage.revision.is_none();
+        head.contains(&publisher, number) && !line.by(publisher).filter(|of| of.is_content()).any(is_other)
+    }
+}
+
 /// A part of the changes of a provisional version. Each part repeats the fields of the version.
 #[derive(Serialize, Deserialize)]
 struct UnsettledRecord {
@@ -297,7 +307,7 @@ impl Volume {
         let lacking = &publisher.unsettled[publisher.unsettled.iter().rposition(is_in_head).map_or(0, |at| at + 1)..];
         // The missing versions must form a chain from a base that the head contains. Otherwise `own` differs from the
         // head by more than these changes, and is already one side of a conflict.
-        let is_change_of_head = lacking.first().is_some_and(|first| current.contains(&first.base.0, first.base.1))
+        let is_change_of_head = lacking.first().is_some_and(|first| first.has_base_in(line, current))
             && lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
         let is_applied = is_change_of_head && own.wrapped_key == current.wrapped_key && {
             let changes = self.changes_of(lacking, own).await;
@@ -338,7 +348,7 @@ impl Volume {
         let fs = &self.fs;
         let Some(mark) = line.versions().iter().find(|version| version.lineage.trash) else { return Ok(false) };
         // The old name must differ from the last version that the renaming machine knew by these changes only.
-        let first = versions.iter().rposition(|version| mark.contains(&version.base.0, version.base.1));
+        let first = versions.iter().rposition(|version| version.has_base_in(line, mark));
         let Some(lacking) = first.map(|first| &versions[first..]) else { return Ok(false) };
         let is_chain = lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
         if !is_chain || own.continues(mark) || line.heads().any(|head| head != own) {

@@ -231,6 +231,16 @@ fn a_write_waits_for_a_directory_that_is_offline() {
     }
 }
 
+/// The laptop's image reuses a version number that `pi` has replaced, and edits that version before it is renumbered.
+#[test]
+fn an_edit_of_a_renumbered_version_keeps_that_version() {
+    let trace = "nas add docs/a; laptop image hurried; laptop mount-move docs/b; laptop put-back; \
+                 pi add-replace docs/b; laptop sync docs/a; laptop sync-stop docs/c";
+    if let Err(report) = check(951_025, steps::parse(trace), FinalRemoval::ThroughTrash) {
+        panic!("\n{report}");
+    }
+}
+
 #[test]
 fn traces_that_left_an_erased_file() {
     for trace in [

@@ -155,8 +155,8 @@ impl Past<'_> {
         Ok(restored)
     }
 
-    /// Returns the mode and time of a deleted folder, and a tree and a path that have it. In the trash, a folder that is
-    /// only the parent of a deleted file has neither mode nor time, so the folder's own last version is consulted.
+    /// Returns the mode and time of a deleted folder, and a tree and a path that have it. In the trash, a folder that
+    /// is only the parent of a deleted file has neither mode nor time, so the folder's own last version is consulted.
     async fn former_folder(
         &self,
         name: &str,

@@ -2,7 +2,7 @@
 //!
 //! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A moved
 //! entry keeps its owner: if it inherits one that it would not inherit at the target, the owner is recorded on it. A
-//! file without attributes that is moved over another counts as a save through a temporary file, and so as a replacement.
+//! file without attributes that is moved over another counts as a replacement, because programs save that way.
 
 use std::ops::Range;
 
@@ -128,7 +128,7 @@ impl Fs {
         TreeDraft::new(nodes, root).link(&path).await
     }
 
-    /// Returns a stored attribute subtree that has only the owner of the directory at `path` in `source`, if it has one.
+    /// Returns a stored attribute subtree with only the owner of the directory at `path` in `source`, if it has one.
     pub(crate) async fn owner_of_directory(&self, source: &EditableTree, path: &[String]) -> Result<Option<ChildLink>> {
         let Some(root) = attribute_root(&source.head) else { return Ok(None) };
         let mut nodes = self.nodes(source);
