@@ -250,8 +250,11 @@ fn traces_that_left_an_erased_file() {
         // The laptop's one-way folder is the losing side of a conflict, and still has the file.
         "nas add docs/a; laptop offline; laptop add-into docs/a hurried; laptop sync docs/sub/d; \
          nas add-with-policy docs/a hurried; nas erase docs/a hurried",
+        // A rename has renumbered the versions in which the file had another path and other content.
+        "nas add docs/a; pi mount-write docs/sub/d; pi add-with-policy docs/sub/d; pi release docs; \
+         pi mv docs/sub/d; laptop rename docs/a; pi erase docs/a killed-29",
     ] {
-        for seed in [730_190, 840_039] {
+        for seed in [730_190, 840_039, 960_026] {
             if let Err(report) = check(seed, steps::parse(trace), FinalRemoval::ThroughTrash) {
                 panic!("\n{report}");
             }

@@ -52,7 +52,7 @@ pub(super) fn uncopied_name(name: &str) -> Option<String> {
 struct PathSpan {
     /// The numbers of the versions that are known to have the file there.
     versions: Range<u64>,
-    /// The content with which the file left the path. It identifies the file in the other versions.
+    /// The contents that the file had at the path. They identify the file in the other versions.
     marks: Vec<SaltedHash>,
 }
 

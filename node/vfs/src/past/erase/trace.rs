@@ -135,6 +135,9 @@ impl Past<'_> {
                 known.is_in_doubt = before.is_some() && !known.is_open && known.follows_edits;
                 if known.is_open {
                     known.versions.start = old.version;
+                    // Under a former name of the folder, this version may have another number.
+                    let draft = before.filter(|link| !is_same && link.tsize > 0);
+                    known.marks.extend(draft.map(|link| EntryMark::Root(link.cid)));
                 }
             }
         }
