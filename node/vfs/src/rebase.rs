@@ -56,12 +56,13 @@ pub(crate) struct UnsettledVersion {
 }
 
 impl UnsettledVersion {
-    /// Returns whether `head` of `line` is or replaces the version that was edited.
-    fn has_base_in(&self, line: &Timeline, head: &Publication) -> bool {
+    /// Returns whether `head` of `line` is or replaces the version that this machine, `local`, has edited.
+    fn has_base_in(&self, line: &Timeline, head: &Publication, local: PeerId) -> bool {
         let (publisher, number, root) = self.base;
-        // If the base came from a restored data directory, it was renumbered, and its number is another version's.
-        let is_other = |of: &Publication| of.version == number && of.root != root && of.lineage.revision.is_none();
-        head.contains(&publisher, number) && !line.by(publisher).filter(|of| of.is_content()).any(is_other)
+        // A base from a restored data directory may have been renumbered since, so it is found by its root.
+        let edit = line.by(local).find(|own| own.root == self.root).map_or(u64::MAX, |own| own.version);
+        let equal = line.by(publisher).filter(|of| of.root == root && (number..edit).contains(&of.version));
+        head.contains(&publisher, equal.map(|of| of.version).min().unwrap_or(number))
     }
 }
 
@@ -307,7 +308,7 @@ impl Volume {
         let lacking = &publisher.unsettled[publisher.unsettled.iter().rposition(is_in_head).map_or(0, |at| at + 1)..];
         // The missing versions must form a chain from a base that the head contains. Otherwise `own` differs from the
         // head by more than these changes, and is already one side of a conflict.
-        let is_change_of_head = lacking.first().is_some_and(|first| first.has_base_in(line, current))
+        let is_change_of_head = lacking.first().is_some_and(|first| first.has_base_in(line, current, own.publisher))
             && lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
         let is_applied = is_change_of_head && own.wrapped_key == current.wrapped_key && {
             let changes = self.changes_of(lacking, own).await;
@@ -348,7 +349,7 @@ impl Volume {
         let fs = &self.fs;
         let Some(mark) = line.versions().iter().find(|version| version.lineage.trash) else { return Ok(false) };
         // The old name must differ from the last version that the renaming machine knew by these changes only.
-        let first = versions.iter().rposition(|version| version.has_base_in(line, mark));
+        let first = versions.iter().rposition(|version| version.has_base_in(line, mark, own.publisher));
         let Some(lacking) = first.map(|first| &versions[first..]) else { return Ok(false) };
         let is_chain = lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
         if !is_chain || own.continues(mark) || line.heads().any(|head| head != own) {
