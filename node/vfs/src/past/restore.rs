@@ -123,16 +123,19 @@ impl Past<'_> {
         transaction.mkdir(&path[..path.len() - 1], true);
         // Restore the modes and owners of missing parent folders, so that a private folder stays its owner's.
         for above in (1..path.len()).map(|end| &path[..end]) {
-            if entry.annotation.metadata.mode.is_some()
-                && now.link(above).await?.is_none()
-                && let Some((metadata, tree, place)) = self.former_folder(&now.tree().name, &then, above).await
+            if entry.annotation.metadata.mode.is_none() || now.link(above).await?.is_some() {
+                continue;
+            }
+            let (metadata, tree, place) = match self.former_folder(&now.tree().name, &then, above).await {
+                Ok(former) => former,
+                Err(why) if why.is_temporary() && !self.fs.is_lost(&why) => return Err(why),
+                Err(_) => continue,
+            };
+            transaction.set_directory(above, metadata);
+            if tree.content_key() == source.content_key()
+                && let Some(link) = self.fs.owner_of_directory(&tree, &place).await?
             {
-                transaction.set_directory(above, metadata);
-                if tree.content_key() == source.content_key()
-                    && let Some(link) = self.fs.owner_of_directory(&tree, &place).await?
-                {
-                    transaction.put_attributes(above, link);
-                }
+                transaction.put_attributes(above, link);
             }
         }
         let exists = now.link(&path).await?.is_some();
@@ -162,15 +165,18 @@ impl Past<'_> {
         name: &str,
         then: &FormerTree,
         folder: &[String],
-    ) -> Option<(FileMetadata, EditableTree, TreePath)> {
+    ) -> Result<(FileMetadata, EditableTree, TreePath)> {
         let place = then.locate(folder);
-        let metadata = then.view.lookup(&place).await.ok()??.annotation.metadata;
-        if metadata.mode.is_some() {
-            return Some((metadata, then.view.tree().clone(), place));
+        if let Some(entry) = then.view.lookup(&place).await?
+            && entry.annotation.metadata.mode.is_some()
+        {
+            return Ok((entry.annotation.metadata, then.view.tree().clone(), place));
         }
-        let last = self.find_path_to_restore(&join_path(name, folder)).await.ok()?.source;
+        let reference = join_path(name, folder);
+        let last = self.find_path_to_restore(&reference).await?.source;
         let place = last.locate(folder);
-        Some((last.view.lookup(&place).await.ok()??.annotation.metadata, last.view.tree().clone(), place))
+        let entry = last.view.lookup(&place).await?.ok_or(FsError::NotFound(reference))?;
+        Ok((entry.annotation.metadata, last.view.tree().clone(), place))
     }
 
     async fn find_path_to_restore(&self, reference: &str) -> Result<PathToRestore> {
