@@ -198,15 +198,17 @@ impl Fs {
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 
-    /// Dismisses the notices about ended links to the `chosen` paths of `name`. Returns whether there were any.
-    pub(crate) async fn dismiss_ended_links(
+    /// Dismisses the `chosen` ones of the notices that name a path in `name`. Returns whether there were any.
+    pub(crate) async fn dismiss_about_paths(
         &self,
         name: &str,
-        chosen: impl Fn(&[String]) -> bool,
+        chosen: impl Fn(&FsNotice, &[String]) -> bool,
     ) -> Result<bool, StoreError> {
         let mut saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
         saved.retain(|(_, notice)| match notice {
-            FsNotice::LinkEnded { path, .. } => chosen(&Vec::from_iter(path.split('/').skip(1).map(str::to_owned))),
+            FsNotice::LinkEnded { path, .. } | FsNotice::Lost { path, .. } => {
+                chosen(notice, &Vec::from_iter(path.split('/').skip(1).map(str::to_owned)))
+            }
             _ => false,
         });
         if saved.is_empty() {

@@ -186,6 +186,7 @@ impl ErasureStep<'_> {
         if !report.is_confirmed() && (is_agreed || self.is_overdue(&report).await) {
             report.waits = [ErasureWait::OwnVersions].into();
             self.fs.dismiss_erasure(self.erasure.id()).await?;
+            self.dismiss_notices(|_| true).await?;
         }
         let first = self.publish(&report).await?;
         if !report.is_confirmed() {
@@ -266,6 +267,17 @@ impl ErasureStep<'_> {
         self.keep_until_agreed(&self.erasure, line, &tainted).await
     }
 
+    /// Dismisses the `chosen` notices that name an erased path. Returns whether there were any.
+    async fn dismiss_notices(&self, chosen: fn(&FsNotice) -> bool) -> Result<bool> {
+        let paths = &self.erasure.request.paths;
+        let is_erased = |notice: &FsNotice, path: &[String]| chosen(notice) && !paths.spans_along(path).is_empty();
+        let mut has_any = false;
+        for folder in &self.scope.0 {
+            has_any |= self.fs.dismiss_about_paths(&folder.name, is_erased).await?;
+        }
+        Ok(has_any)
+    }
+
     /// Revises whatever this machine can.
     async fn erase(&self, report: &mut ErasureReport) -> Result<()> {
         let tainted = self.search_published().await.found;
@@ -281,11 +293,9 @@ impl ErasureStep<'_> {
             self.unlist_dropped(&version.name, &version.kept).await?;
             report.overwrite = 0;
         }
-        let paths = &self.erasure.request.paths;
-        for folder in &self.scope.0 {
-            if self.fs.dismiss_ended_links(&folder.name, |path| !paths.spans_along(path).is_empty()).await? {
-                report.overwrite = 0;
-            }
+        // A returning machine may still bring links, whereas a new loss concerns a later file at the same path.
+        if self.dismiss_notices(|notice| matches!(notice, FsNotice::LinkEnded { .. })).await? {
+            report.overwrite = 0;
         }
         let held = self.search_held().await?.found;
         if !held.is_empty() {
