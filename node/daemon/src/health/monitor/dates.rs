@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use p2p_node_content::pin::ResolvedPin;
 use serde::{Deserialize, Serialize};
 
-use super::{MonitorRecord, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS};
+use super::{
+    MonitorRecord, PeerReport, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS,
+};
 use crate::{health::verdict::Facts, report::SyncState};
 
 /// A folder that is not up to date, and has not produced a complete version since the time `since`.
@@ -26,6 +28,13 @@ pub(crate) struct PeerReportDates {
     pub(super) archive: Option<SharedArchiveStatus>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) backups: BTreeMap<String, SharedBackupStatus>,
+}
+
+impl PeerReport {
+    /// Returns since when the machine has had changes in a synced folder that no other machine has.
+    pub(super) fn unsaved_since(&self) -> Option<u64> {
+        self.unsaved.iter().filter_map(|name| self.dates.folders.get(name)).min().copied()
+    }
 }
 
 pub(super) fn pin_name(pin: &ResolvedPin) -> String {

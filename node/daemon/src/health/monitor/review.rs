@@ -314,13 +314,22 @@ impl Reviewer {
         }
     }
 
-    /// Ensures that nothing is called complete as of a time after a save that has only just arrived.
+    /// Ensures that nothing is called complete as of a time after a save that has only just arrived, or that is still
+    /// being uploaded. The latter's version will be dated when the upload ends.
     fn note_arrivals(&mut self, node: &LocalNode) {
-        let Some(saved_at) = self.arrivals.take_oldest(|_| true) else { return };
+        let arrived = self.arrivals.take_oldest(|_| true);
+        let uploading = {
+            let record = node.monitor().record();
+            let others = record.members(node.services()).map(|(_, report)| report);
+            let is_saving =
+                |report: &&PeerReport| report.folders.iter().any(|folder| folder.state == SyncState::Saving);
+            others.chain([&record.own]).filter(is_saving).filter_map(PeerReport::unsaved_since).min()
+        };
+        let Some(saved_at) = arrived.into_iter().chain(uploading).min() else { return };
         self.sites.note_arrival(&mut node.monitor().record(), saved_at);
         ArchiveWatch::note_arrival(node, saved_at);
         // A version arrives only once, so a restart must not bring the later dates back.
-        if self.last_look.is_none_or(|at| saved_at < at) {
+        if arrived.is_some_and(|saved_at| self.last_look.is_none_or(|at| saved_at < at)) {
             node.monitor().save_soon();
         }
     }

@@ -120,7 +120,7 @@ impl SiteRecord {
 
 impl MonitorRecord {
     /// Yields the status reports of the other machines that are still part of the network.
-    fn members<'a>(&'a self, services: &'a Services) -> impl Iterator<Item = (PeerId, &'a PeerReport)> {
+    pub(super) fn members<'a>(&'a self, services: &'a Services) -> impl Iterator<Item = (PeerId, &'a PeerReport)> {
         let catalogue = &services.catalogue;
         let reports = self.others.peer_reports();
         reports.filter(|(peer, _)| !catalogue.member_list().is_given_up(peer) && !catalogue.is_excluded(peer))

@@ -75,7 +75,7 @@ fn machines(node: &LocalNode) -> Vec<SiteMachine> {
             is_connected: peer == services.network.local() || table.peers.get(&peer).is_some_and(|row| row.connected),
             is_full: lacks_room || full.contains(&peer),
             sighted_at: record.sites.sightings.get(&peer.to_string()).map(|sighting| sighting.at),
-            unsaved_since: report.unsaved.iter().filter_map(|name| report.dates.folders.get(name)).min().copied(),
+            unsaved_since: report.unsaved_since(),
         };
     let stores = services.store.takes_copies() && !services.repair.is_draining();
     let own =
