@@ -194,6 +194,7 @@ fn status_leads_from_a_fire_during_an_upload_to_the_last_complete_version() {
         let lost = Follower::new(&mut home.machines, LAPTOP).losing("photos").cure(FindingKind::FilesLost).await;
         assert!(lost.report.advice[0].contains("restore photos@1"), "{lost:?}");
         home.assert_album(LAPTOP, "photos", "old", 1000).await;
+        assert_eq!(home.on(LAPTOP).status().await.alone, None, "no machine is left to reach");
         Follower::new(&mut home.machines, LAPTOP).cure(FindingKind::HistoryLost).await;
         until("nothing is awaited", async || home.on(LAPTOP).status().await.replication.missing == 0).await;
     });
@@ -284,10 +285,13 @@ fn site_is_not_safe_as_of_a_time_after_an_edit_that_is_still_uploading() {
         home.write(NAS, "docs/film", &incompressible_text("film", 2 << 20));
         flush_watches();
         let edited = rfc3339_in(GRACE / 2);
-        sleep(GRACE).await;
-        for machine in [NAS, DESK] {
-            let site = home.site(machine, "home").await.expect("it is listed");
-            assert!(site.as_of.as_ref().is_some_and(|date| *date <= edited), "{edited} {site:?}");
+        // After the first wait the edit is in no version. After the second, its version is published without a copy.
+        for wait in [GRACE, 3 * GRACE] {
+            sleep(wait).await;
+            for machine in [NAS, DESK] {
+                let site = home.site(machine, "home").await.expect("it is listed");
+                assert!(site.as_of.as_ref().is_some_and(|date| *date <= edited), "{edited} {site:?}");
+            }
         }
     });
 }

@@ -26,7 +26,11 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     let departed = node.departed();
     let mut awaited = expected.remembered.clone();
     awaited.retain(|peer| departed.iter().all(|note| note.machine != *peer));
-    if awaited.is_empty() && !expected.remembered.is_empty() && table.refused_by.is_none() {
+    // Nobody is left to reach once all the others have been forgotten or locked out, as after a fire.
+    let excluded = node.membership().excluded_peers();
+    let had_others = !expected.remembered.is_empty() || !departed.is_empty() || !excluded.is_empty();
+    let is_member = !excluded.contains(&services.network.local());
+    if awaited.is_empty() && had_others && is_member && table.refused_by.is_none() {
         return None;
     }
     let check = format!(
