@@ -93,12 +93,11 @@ part_suites() {
   need_root
   need_all
   scripts/check-page.sh --install
-  local before
-  before=$(scripts/earlier-program.sh)
   # The model test's short scenarios are excluded here, because `cargo test` already runs them.
   local scenarios='binary(model) & test(/^scenarios::/) - test(/^scenarios::long::/)'
-  P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
-    --filterset "not ($scenarios) & not ($longest_tests)"
+  # The upgrade test needs a build of the last release, so `scripts/soak.sh` runs it.
+  cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
+    --filterset "not ($scenarios) & not ($longest_tests) & not (binary(daemons) & test(/^upgrade::/))"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }
