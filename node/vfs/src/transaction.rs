@@ -276,6 +276,33 @@ impl Transaction {
         self.fs.attributes_for_other_tree(source, from, target).await
     }
 
+    /// Stages the file `from` of `source`, which has the name's key, with the `mode` of the file that it is about to
+    /// replace. Returns `None` if there is no mode to keep, or if the entry is not a file or has a mode of its own.
+    ///
+    /// # Errors
+    /// Fails if the entry is unavailable, or if the store fails.
+    #[boxed]
+    pub async fn with_mode(&self, source: &View, from: &[String], mode: Option<u32>) -> Result<Option<StagedFile>> {
+        if mode.is_none() {
+            return Ok(None);
+        }
+        let Some(file) = source.lookup(from).await? else { return Ok(None) };
+        if file.kind != ContentKind::File || file.annotation.metadata.mode.is_some() {
+            return Ok(None);
+        }
+        // Unavailable attributes count as none, because the replaced file may be private.
+        if source.recorded_mode(from).await.is_ok_and(|own| own.is_some()) {
+            return Ok(None);
+        }
+        // A second put would separate a database from its logs.
+        if source.logs_of(from).await?.beside(from).next().is_some() {
+            return Ok(None);
+        }
+        let mut annotation = file.annotation.clone();
+        annotation.metadata.mode = mode;
+        self.annotate(&file, &annotation).await.map(Some)
+    }
+
     /// Puts a staged file at `path`, in place of any file there.
     pub fn put_file(&mut self, path: &[String], file: StagedFile) {
         self.put(path, ChildLink { cid: file.link.cid, tsize: file.link.tsize }, WhenTaken::Replace);

@@ -232,6 +232,41 @@ async fn move_to_another_folder_keeps_extended_attributes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn file_saved_by_a_move_keeps_mode_and_attributes() {
+    const FILES: [&str; 6] = ["docs-command", "docs-dav", "docs-mount", "other-command", "other-dav", "other-mount"];
+    for preserve in [false, true] {
+        let home = Household::found(1).await;
+        for file in FILES {
+            let path = home.write(NAS, &format!("docs/{file}"), "old");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        home.add(NAS, "docs", json!({ "name": "docs", "preserve": preserve })).await;
+        home.save(NAS, "other", "text").await;
+
+        let nas = home.on(NAS);
+        for file in FILES {
+            let (folder, way) = file.split_once('-').unwrap();
+            let (from, to) = (format!("{folder}/temporary"), format!("docs/{file}"));
+            nas.http(Login::Drive, &format!("PUT /dav/{from}"), "new").await.unwrap();
+            if way == "dav" {
+                nas.http(Login::Drive, &format!("MOVE /dav/{from} /dav/{to}"), "").await.unwrap();
+            } else if way == "mount" {
+                Mounted::on(&nas).await.rename(&from, &to).await.unwrap();
+            } else {
+                nas.command::<MvRequest>(json!({ "sources": [from], "destination": to, "force": true })).await.unwrap();
+            }
+        }
+
+        home.check_out(NAS, "docs").await;
+        for file in FILES {
+            let path = home.machines.home(NAS, "docs").join(file);
+            assert_eq!(fs::read_to_string(&path).unwrap(), "new", "{file}, preserve: {preserve}");
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600, "{file}, preserve: {preserve}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn moved_entries_keep_inherited_owners() {
     const ALICE: u32 = 61001;
     const BOB: u32 = 61002;

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use p2p_node_util::recent::RecentValues;
-use p2p_node_vfs::{FsEntry, StagedFile};
-use p2p_protocol::{catalogue::ContentKind, dag::notable_mode};
+use p2p_node_vfs::StagedFile;
 use tokio::time::Instant;
 
 use super::{DavCall, HttpResult, split_name};
@@ -21,16 +20,12 @@ impl DavCall {
     /// Returns the private or executable mode of the file at `path`, or of the file that was just moved away from
     /// there.
     pub(super) async fn notable_mode_at(&self, path: &[String]) -> HttpResult<Option<u32>> {
-        let Some(mut entry) = self.lookup(path).await? else {
+        if self.lookup(path).await?.is_none() {
             let vacated = self.vacated_modes.get(&path.to_vec());
             return Ok(vacated.filter(|(_, since)| since.elapsed() < SAVE_TIME).map(|(mode, _)| mode));
-        };
-        if entry.kind != ContentKind::File {
-            return Ok(None);
         }
         let (name, inside) = split_name(path)?;
-        self.fs().view(name).await?.note_mode(inside, &mut entry).await;
-        Ok(entry.annotation.metadata.mode.and_then(|mode| notable_mode(mode, false)))
+        Ok(self.fs().view(name).await?.notable_mode_at(inside).await?)
     }
 
     /// Remembers the mode of the file at the request's path, which is about to be moved.
@@ -41,19 +36,11 @@ impl DavCall {
         Ok(())
     }
 
-    /// Stages the file `new` of the request's path with the mode of the file at `to`, which it is about to replace.
-    pub(super) async fn with_mode_of(&self, to: &[String], new: &FsEntry) -> HttpResult<Option<StagedFile>> {
-        if new.kind != ContentKind::File || new.annotation.metadata.mode.is_some() {
-            return Ok(None);
-        }
+    /// Stages the file at the request's path with the mode of the file at `to`, which it is about to replace.
+    pub(super) async fn with_mode_of(&self, to: &[String]) -> HttpResult<Option<StagedFile>> {
         let Some(mode) = self.notable_mode_at(to).await? else { return Ok(None) };
-        // A second put would separate a database from its logs.
         let (source, from) = split_name(&self.path)?;
-        if self.fs().view(source).await?.logs_of(from).await?.beside(from).next().is_some() {
-            return Ok(None);
-        }
-        let mut annotation = new.annotation.clone();
-        annotation.metadata.mode = Some(mode);
-        Ok(Some(self.begin(to).await?.annotate(new, &annotation).await?))
+        let view = self.fs().view(source).await?;
+        Ok(self.begin(to).await?.with_mode(&view, from, Some(mode)).await?)
     }
 }

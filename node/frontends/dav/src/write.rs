@@ -300,7 +300,7 @@ impl DavCall {
         let root = entry.link.cid;
         let existed = if moves && is_within(&to, &self.path[..1]) {
             self.note_vacated().await?;
-            let with_mode = self.with_mode_of(&to, &entry).await?;
+            let with_mode = self.with_mode_of(&to).await?;
             let rename = |transaction: &mut Transaction| {
                 transaction.rename(&self.path[1..], &to[1..], false);
                 with_mode.into_iter().for_each(|file| transaction.put_file(&to[1..], file));
@@ -379,7 +379,7 @@ impl DavCall {
             self.place(to, |transaction| transaction.mkdir(inside, false)).await?
         } else {
             let link = fs.link_with_modes(&tree, from, entry.link).await?;
-            let with_mode = if link == entry.link { self.with_mode_of(to, &entry).await? } else { None };
+            let with_mode = self.with_mode_of(to).await?;
             let attributes =
                 if moves { self.begin(to).await?.attributes_to_carry(inside, &tree, from).await? } else { None };
             let put = |transaction: &mut Transaction| {

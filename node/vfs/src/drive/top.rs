@@ -117,7 +117,14 @@ impl Drive {
                 return Err(FsError::OtherKey(from.shown()));
             }
             make_space(&mut arrival, target, old);
-            arrival.put(target, self.fs.link_with_modes(&tree, &entry.path, entry.link).await?, WhenTaken::Replace);
+            let link = self.fs.link_with_modes(&tree, &entry.path, entry.link).await?;
+            let (view, _) = self.view(to).await?;
+            let mode = view.notable_mode_at(target).await?;
+            let with_mode = arrival.with_mode(&View::of(&self.fs, tree.clone()), &entry.path, mode).await?;
+            match with_mode {
+                Some(file) => arrival.put_file(target, file),
+                None => arrival.put(target, link, WhenTaken::Replace),
+            }
             arrival.carry_attributes(target, &tree, &entry.path).await?;
             arrival.touch_parent(target);
             arrival.commit(Durability::Copies).await?;

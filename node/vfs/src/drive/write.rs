@@ -309,8 +309,12 @@ impl Drive {
         if composed(name) != composed(&from.path[0]) {
             return self.move_to_other_name(from, to, old.as_ref()).await;
         }
+        let (view, _) = self.view(to).await?;
+        let mode = view.notable_mode_at(target).await?;
+        let with_mode = transaction.with_mode(&view, source, mode).await?;
         make_space(&mut transaction, target, old.as_ref());
         transaction.rename(source, target, false);
+        with_mode.into_iter().for_each(|file| transaction.put_file(target, file));
         transaction.touch_parent(source);
         transaction.touch_parent(target);
         transaction.commit(Durability::Journal).await.map(drop)

@@ -6,7 +6,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Codec,
     catalogue::ContentKind,
-    dag::{EntryAttributes, OWN_ATTRIBUTES, attribute_path},
+    dag::{EntryAttributes, OWN_ATTRIBUTES, attribute_path, notable_mode},
 };
 
 use super::{FsEntry, View};
@@ -30,6 +30,20 @@ impl View {
         entry.annotation.metadata.mode = self.recorded_mode(path).await.unwrap_or_else(unknown);
     }
 
+    /// Returns the private or executable mode of the file at `path`, from its node or from the attribute tree.
+    ///
+    /// # Errors
+    /// Fails if the entry is unavailable.
+    #[boxed]
+    pub async fn notable_mode_at(&self, path: &[String]) -> Result<Option<u32>> {
+        let Some(mut entry) = self.lookup(path).await? else { return Ok(None) };
+        if entry.kind != ContentKind::File {
+            return Ok(None);
+        }
+        self.note_mode(path, &mut entry).await;
+        Ok(entry.annotation.metadata.mode.and_then(|mode| notable_mode(mode, false)))
+    }
+
     /// Like [`note_mode`](Self::note_mode), for `entries` of the `directory`.
     pub(crate) async fn note_modes(&self, directory: &[String], entries: &mut [FsEntry]) {
         if self.attribute_view().is_none() {
@@ -48,7 +62,7 @@ impl View {
         Some(Self { source: self.source.clone(), ..view })
     }
 
-    async fn recorded_mode(&self, path: &[String]) -> Result<Option<u32>> {
+    pub(crate) async fn recorded_mode(&self, path: &[String]) -> Result<Option<u32>> {
         let Some(view) = self.attribute_view() else { return Ok(None) };
         let mut path = attribute_path(path);
         let mut link = view.link(&path).await?;

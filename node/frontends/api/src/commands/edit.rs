@@ -10,7 +10,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_util::plain_text;
 use p2p_node_vfs::{
-    Durability, Fs, FsError, Transaction, View,
+    Durability, Fs, FsError, If, Transaction, View,
     tree::{EditableTree, WhenTaken, join_path},
 };
 use serde::{Deserialize, Serialize};
@@ -173,11 +173,19 @@ impl MvRequest {
                 return Err(Error::usage(format!("Several of the items to move are called {file_name}")));
             }
             let to = folder.as_ref().map_or_else(|| path.clone(), |folder| [&folder[..], &[file_name]].concat());
+            let mode = if self.force { View::of(fs, target.clone()).notable_mode_at(&to).await? } else { None };
+            let view = View::of(fs, tree.clone());
             if tree.is_same(target) {
                 if from.is_empty() {
                     return Err(FsError::IntoItself(tree.name).into());
                 }
+                let with_mode = arrival.with_mode(&view, &entry.path, mode).await?;
+                if with_mode.is_some() {
+                    // The put must not discard content that was written to the source since its lookup.
+                    arrival.expect(&from, If::Is(entry.link.cid));
+                }
                 arrival.rename(&from, &to, self.force);
+                with_mode.into_iter().for_each(|file| arrival.put_file(&to, file));
                 continue;
             }
             if tree.name == target.name || tree.content_key() != target.content_key() {
@@ -190,12 +198,15 @@ impl MvRequest {
                 .hint("`p2p-node get` it, add it with `p2p-node add --into`, and then remove it"));
             }
             let taken = if self.force { WhenTaken::Replace } else { WhenTaken::Refuse };
-            View::of(fs, tree.clone()).check_path_lengths(&from, &target.name, &to).await?;
+            view.check_path_lengths(&from, &target.name, &to).await?;
             arrival.put_logs(&to, &logs);
             // A two-way name has no attribute tree.
             let is_two_way = target.head.lineage.has_state;
             let link = if is_two_way { fs.link_with_modes(&tree, &entry.path, entry.link).await? } else { entry.link };
-            arrival.put(&to, link, taken);
+            match arrival.with_mode(&view, &entry.path, mode).await? {
+                Some(file) => arrival.put_file(&to, file),
+                None => arrival.put(&to, link, taken),
+            }
             arrival.carry_attributes(&to, &tree, &entry.path).await?;
             if from.is_empty() {
                 remarks.extend(fs.check_whole_move(&tree)?);
