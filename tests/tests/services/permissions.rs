@@ -239,6 +239,7 @@ async fn file_saved_by_a_move_keeps_mode_and_attributes() {
         for file in FILES {
             let path = home.write(NAS, &format!("docs/{file}"), "old");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+            setxattr(&path, "user.tag", file.as_bytes(), XattrFlags::empty()).unwrap();
         }
         home.add(NAS, "docs", json!({ "name": "docs", "preserve": preserve })).await;
         home.save(NAS, "other", "text").await;
@@ -262,6 +263,11 @@ async fn file_saved_by_a_move_keeps_mode_and_attributes() {
             let path = home.machines.home(NAS, "docs").join(file);
             assert_eq!(fs::read_to_string(&path).unwrap(), "new", "{file}, preserve: {preserve}");
             assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600, "{file}, preserve: {preserve}");
+            if preserve {
+                let mut value = [0; 16];
+                let length = getxattr(&path, "user.tag", &mut value).expect(file);
+                assert_eq!(&value[..length], file.as_bytes());
+            }
         }
     }
 }

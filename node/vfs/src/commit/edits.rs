@@ -272,7 +272,9 @@ impl Volume {
         let groups = &source.extend(&View::of(fs, tree.clone()), &fs.nodes(&tree), groups, &mut admitted).await;
         let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
         source.check_tried(fs, &placed)?;
-        let (nodes, attributes) = fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed).await?;
+        let is_journalled = matches!(source, EditSource::Journal(..));
+        let (nodes, attributes) =
+            fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed, is_journalled).await?;
         let roots = TreeRoots { content: root, attributes };
         let head = Box::new(tree.head.clone());
         let (writer, parent) = match source {

@@ -40,18 +40,19 @@ impl Fs {
         let (nodes, content, placed) =
             apply_groups(&nodes, start.content, &groups, vec![Ok(Placed::default())]).await?;
         placed[0].clone()?;
-        let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
+        let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed, false).await?;
         Ok((nodes, TreeRoots { content, attributes }))
     }
 
     /// Applies the `groups` that succeeded according to `placed` to the attribute tree at `root`. Returns the nodes and
-    /// the new root.
+    /// the new root. A journalled write replaces a file by removing it first, which must not drop its attributes.
     pub(crate) async fn edit_attributes(
         &self,
         mut nodes: DraftNodes<FetchJob>,
         root: Option<Cid>,
         groups: &[Vec<TreeEdit>],
         placed: &[Result<Placed>],
+        is_journalled: bool,
     ) -> Result<(DraftNodes<FetchJob>, Option<Cid>)> {
         let done = groups.iter().zip(placed).filter_map(|(group, placed)| Some((group, placed.as_ref().ok()?)));
         let done: Vec<_> = done.collect();
@@ -67,12 +68,20 @@ impl Fs {
             for (group, placed) in done {
                 let mut moved = placed.moved.iter();
                 for (at, edit) in group.iter().enumerate() {
+                    if is_journalled
+                        && let TreeEdit::Remove { path } = edit
+                        && let Some(new) = arrival_at(path, &group[at + 1..], moved.as_slice())
+                        && Box::pin(is_file_over_file(&mut draft, path, new)).await?
+                    {
+                        continue;
+                    }
+                    let mut replaces = false;
                     if let TreeEdit::Move { from, to, .. } = edit
                         && let Some(entry) = moved.next()
                     {
                         let is_cleared = |edit: &TreeEdit| matches!(edit, TreeEdit::Remove { path } if path == to);
-                        let entry =
-                            MovedEntry { replaces: entry.replaces || group[..at].iter().any(is_cleared), ..*entry };
+                        replaces = entry.replaces || group[..at].iter().any(is_cleared);
+                        let entry = MovedEntry { replaces, ..*entry };
                         match Box::pin(keep_owner(&mut draft, &attribute_path(from), &attribute_path(to), entry)).await
                         {
                             // One lost leaf must not cause the whole attribute tree to be dropped.
@@ -82,7 +91,7 @@ impl Fs {
                     }
                     // For the last edit, use the final path, because the preceding put may have chosen a different
                     // name.
-                    follow(&mut draft, edit, (at + 1 == group.len()).then_some(&placed.path[..])).await?;
+                    follow(&mut draft, edit, (at + 1 == group.len()).then_some(&placed.path[..]), replaces).await?;
                 }
             }
             draft.finish().await
@@ -144,6 +153,22 @@ impl Fs {
         self.store_locally(nodes.clone(), source.head.replicas).await?;
         TreeDraft::new(nodes, root).link(&name).await
     }
+}
+
+/// Returns the root of the first entry that `edits` put at `path` or move there. `moved` has the entry of each move.
+fn arrival_at(path: &[String], edits: &[TreeEdit], moved: &[MovedEntry]) -> Option<Cid> {
+    let mut moved = moved.iter();
+    edits.iter().find_map(|edit| match edit {
+        TreeEdit::Put { path: to, link, .. } if to.as_slice() == path => Some(link.cid),
+        TreeEdit::Move { to, .. } => moved.next().filter(|_| to.as_slice() == path).map(|entry| entry.root),
+        _ => None,
+    })
+}
+
+/// Returns whether `path` has the attributes of a file, and the content `new` is not a directory either.
+async fn is_file_over_file(draft: &mut TreeDraft<FetchJob>, path: &[String], new: Cid) -> Result<bool> {
+    let old = draft.link(&attribute_path(path)).await?;
+    Ok(old.is_some_and(|old| old.cid.codec == Codec::Raw) && !draft.nodes.is_directory(new).await.unwrap_or(true))
 }
 
 /// Records the inherited owner of the `entry` at `from`, if it would inherit another at `to`.
@@ -209,16 +234,22 @@ fn own_leaf(directory: &[String]) -> TreePath {
     [directory, &[OWN_ATTRIBUTES.to_owned()]].concat()
 }
 
-async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option<&[String]>) -> Result<()> {
+/// Applies `edit` to the attribute tree. `replaces` says whether it is a move to a path that was taken.
+async fn follow(
+    draft: &mut TreeDraft<FetchJob>,
+    edit: &TreeEdit,
+    placed: Option<&[String]>,
+    replaces: bool,
+) -> Result<()> {
     let (path, last) = match edit {
         TreeEdit::Remove { path } | TreeEdit::Swap(PathChange { path, new: None, .. }) => (attribute_path(path), None),
-        TreeEdit::Move { from, to, replace } => {
+        TreeEdit::Move { from, to, .. } => {
             let (from, to) = (attribute_path(from), attribute_path(to));
             if super::composed_path(&from) == super::composed_path(&to) && draft.link(&from).await?.is_some() {
                 return draft.apply_all(&[TreeEdit::Move { from, to, replace: false }]).await.map(drop);
             }
             let has_any = draft.link(&from).await?.is_some();
-            if *replace && !has_any {
+            if replaces && !has_any {
                 return Ok(());
             }
             (to.clone(), has_any.then_some(TreeEdit::Move { from, to, replace: false }))
