@@ -222,6 +222,18 @@ fn seeds_that_found_a_fault() {
     }
 }
 
+/// The version in which `desk` replaces the database of `pi` is pruned first, and one of the laptop's has its number.
+#[test]
+#[ignore = "run by .ci/run"]
+fn a_handover_is_not_hidden_by_a_concurrent_version() {
+    let trace = "nas edit shared/sub/d; desk split; desk commit shared/c; laptop save shared/b; \
+                 laptop ignore shared/sub/d; pi database shared/b; desk database shared/a hurried; \
+                 pi database shared/sub/d killed-3; laptop edit shared/sub/d; laptop no-capacity hurried";
+    if let Err(report) = check(1_210_026, steps::parse(trace), FinalRemoval::ThroughTrash) {
+        panic!("\n{report}");
+    }
+}
+
 /// With this seed, `pi` does not store the folder's root, and so cannot publish the deletion until it is back.
 #[test]
 fn a_write_waits_for_a_directory_that_is_offline() {
