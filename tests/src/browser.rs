@@ -150,6 +150,12 @@ impl Browser {
         self.send_command("POST", "/url", &json!({ "url": url }));
     }
 
+    /// Goes `"back"` or `"forward"` in the tab's history, and waits for that page.
+    #[track_caller]
+    pub fn go(&self, direction: &str) {
+        self.send_command("POST", &format!("/{direction}"), &json!({}));
+    }
+
     /// Opens `url` in a new foreground tab.
     #[track_caller]
     pub fn open_in_tab(&self, url: &str) {

@@ -329,10 +329,9 @@ fn many_tabs() {
         browser.open(&page);
         browser.wait("the catalogue was read again", read);
     }
-    browser.run("history.back()");
-    // Until the browser has gone back, it ignores a request to go forward.
+    browser.go("back");
     browser.wait("the earlier page is shown", "location.pathname === '/health/live'");
-    browser.run("history.forward()");
+    browser.go("forward");
     browser
         .wait("the page is live again", "document.getElementById('state').textContent.startsWith('No other machine')");
 }

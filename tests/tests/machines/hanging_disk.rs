@@ -35,8 +35,10 @@ fn raises_an_alert() -> Result<(), String> {
     for alerts in ["alerts-0", "alerts-1"] {
         wait_until("the alert arrives", TIMEOUT, || check(read(alerts).contains("disk is failing"), read(alerts)));
     }
-    let status = cluster[1].run(["status", "--all"]).ok().text();
-    assert!(status.contains("disk failing") && !status.contains("no space"), "{status}");
+    wait_until("the machine is listed as failing", TIMEOUT, || {
+        let status = cluster[1].run(["status", "--all"]).ok().text();
+        check(status.contains("disk failing") && !status.contains("no space"), status)
+    });
     Ok(())
 }
 
