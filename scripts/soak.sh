@@ -17,6 +17,7 @@ Soak tests (default: all):
   properties    the protocol's property tests
   chaos         random faults among real daemons; with root, on real links and disks
   longest       simulated years, and each fault and kill of a backup in turn; needs root; ignores --seed and --minutes
+  clients       the current versions of nextcloudcmd, restic and rclone; needs root; ignores --seed and --minutes
   upgrade       upgrades a household from the last release, which it builds; ignores --seed and --minutes
   fuzz          fuzzes every decoder; needs a nightly toolchain and cargo-fuzz
   systems       the release files under Wine and qemu, as scripts/platforms.sh runs them; ignores --seed and --minutes
@@ -42,12 +43,12 @@ while (($# > 0)); do
         printf -v "${1#--}" %s "$2"
         shift
         ;;
-    model | simulator | properties | chaos | longest | upgrade | fuzz | systems) trials+=("$1") ;;
+    model | simulator | properties | chaos | longest | clients | upgrade | fuzz | systems) trials+=("$1") ;;
     *) refuse "there is no soak test or option $1; see --help" ;;
     esac
     shift
 done
-((${#trials[@]} > 0)) || trials=(model simulator properties chaos longest upgrade fuzz systems)
+((${#trials[@]} > 0)) || trials=(model simulator properties chaos longest clients upgrade fuzz systems)
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 
 trial_model() {
@@ -75,6 +76,10 @@ trial_chaos() {
 
 trial_longest() {
     .ci/run longest
+}
+
+trial_clients() {
+    .ci/run clients
 }
 
 trial_upgrade() {
