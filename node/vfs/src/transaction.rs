@@ -283,15 +283,13 @@ impl Transaction {
     /// Fails if the entry is unavailable, or if the store fails.
     #[boxed]
     pub async fn with_mode(&self, source: &View, from: &[String], mode: Option<u32>) -> Result<Option<StagedFile>> {
-        if mode.is_none() {
-            return Ok(None);
-        }
+        let Some(mode) = mode else { return Ok(None) };
         let Some(file) = source.lookup(from).await? else { return Ok(None) };
         if file.kind != ContentKind::File || file.annotation.metadata.mode.is_some() {
             return Ok(None);
         }
-        // Unavailable attributes count as none, because the replaced file may be private.
-        if source.recorded_mode(from).await.is_ok_and(|own| own.is_some()) {
+        // If the attributes are unavailable, either file may be private, so only a private mode is kept.
+        if source.recorded_mode(from).await.map_or(mode & 0o077 != 0, |own| own.is_some()) {
             return Ok(None);
         }
         // A second put would separate a database from its logs.
@@ -299,7 +297,7 @@ impl Transaction {
             return Ok(None);
         }
         let mut annotation = file.annotation.clone();
-        annotation.metadata.mode = mode;
+        annotation.metadata.mode = Some(mode);
         self.annotate(&file, &annotation).await.map(Some)
     }
 
@@ -322,6 +320,15 @@ impl Transaction {
     /// Moves an entry to another path. With `replace`, a file may replace a file.
     pub fn rename(&mut self, from: &[String], to: &[String], replace: bool) {
         self.push(TreeEdit::Move { from: from.to_vec(), to: to.to_vec(), replace });
+    }
+
+    /// Prepares the move of the file `root` at `from` by putting the result of [`with_mode`](Self::with_mode) there.
+    /// The put precedes the move, so that it conflicts with a newer file at `from` instead of overwriting it.
+    pub fn set_mode_before_move(&mut self, from: &[String], root: Cid, with_mode: Option<StagedFile>) {
+        if let Some(file) = with_mode {
+            self.expect(from, If::Is(root));
+            self.put_file(from, file);
+        }
     }
 
     /// Removes an entry with all that is in it.

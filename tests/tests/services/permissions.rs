@@ -5,6 +5,7 @@ use std::{
     io::Cursor,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::Path,
+    time::Duration,
 };
 
 use axum::{
@@ -269,6 +270,32 @@ async fn file_saved_by_a_move_keeps_mode_and_attributes() {
                 assert_eq!(&value[..length], file.as_bytes());
             }
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_that_keeps_a_mode_does_not_overwrite_a_concurrent_edit() {
+    for way in ["dav", "mount"] {
+        let home = Household::found(2).await;
+        home.write(NAS, "docs/moved", "old");
+        let private = home.write(NAS, "docs/private", "private");
+        fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        home.wait_for_file("docs/moved", "old").await;
+
+        let nas = home.on(NAS);
+        if way == "dav" {
+            nas.http(Login::Drive, "MOVE /dav/docs/moved /dav/docs/private", "").await.unwrap();
+        } else {
+            Mounted::on(&nas).await.rename("docs/moved", "docs/private").await.unwrap();
+        }
+        // The move waits in the journal, so this edit is published first.
+        home.put(DESK, "docs/moved", "edited").await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
+
+        home.check_out(DESK, "docs").await;
+        let read = |file| fs::read_to_string(home.machines.home(DESK, "docs").join(file)).unwrap_or_default();
+        assert!(["moved", "private"].map(read).contains(&"edited".to_owned()), "{way}");
     }
 }
 

@@ -302,8 +302,8 @@ impl DavCall {
             self.note_vacated().await?;
             let with_mode = self.with_mode_of(&to).await?;
             let rename = |transaction: &mut Transaction| {
+                transaction.set_mode_before_move(&self.path[1..], root, with_mode);
                 transaction.rename(&self.path[1..], &to[1..], false);
-                with_mode.into_iter().for_each(|file| transaction.put_file(&to[1..], file));
             };
             self.place(&to, rename).await?
         } else {

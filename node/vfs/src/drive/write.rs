@@ -313,8 +313,8 @@ impl Drive {
         let mode = view.notable_mode_at(target).await?;
         let with_mode = transaction.with_mode(&view, source, mode).await?;
         make_space(&mut transaction, target, old.as_ref());
+        transaction.set_mode_before_move(source, entry.link.cid, with_mode);
         transaction.rename(source, target, false);
-        with_mode.into_iter().for_each(|file| transaction.put_file(target, file));
         transaction.touch_parent(source);
         transaction.touch_parent(target);
         transaction.commit(Durability::Journal).await.map(drop)

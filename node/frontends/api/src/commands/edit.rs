@@ -10,7 +10,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_util::plain_text;
 use p2p_node_vfs::{
-    Durability, Fs, FsError, If, Transaction, View,
+    Durability, Fs, FsError, Transaction, View,
     tree::{EditableTree, WhenTaken, join_path},
 };
 use serde::{Deserialize, Serialize};
@@ -180,12 +180,8 @@ impl MvRequest {
                     return Err(FsError::IntoItself(tree.name).into());
                 }
                 let with_mode = arrival.with_mode(&view, &entry.path, mode).await?;
-                if with_mode.is_some() {
-                    // The put must not discard content that was written to the source since its lookup.
-                    arrival.expect(&from, If::Is(entry.link.cid));
-                }
+                arrival.set_mode_before_move(&from, entry.link.cid, with_mode);
                 arrival.rename(&from, &to, self.force);
-                with_mode.into_iter().for_each(|file| arrival.put_file(&to, file));
                 continue;
             }
             if tree.name == target.name || tree.content_key() != target.content_key() {
