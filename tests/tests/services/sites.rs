@@ -194,9 +194,12 @@ fn status_leads_from_a_fire_during_an_upload_to_the_last_complete_version() {
         let lost = Follower::new(&mut home.machines, LAPTOP).losing("photos").cure(FindingKind::FilesLost).await;
         assert!(lost.report.advice[0].contains("restore photos@1"), "{lost:?}");
         home.assert_album(LAPTOP, "photos", "old", 1000).await;
-        assert_eq!(home.on(LAPTOP).status().await.alone, None, "no machine is left to reach");
         Follower::new(&mut home.machines, LAPTOP).cure(FindingKind::HistoryLost).await;
         until("nothing is awaited", async || home.on(LAPTOP).status().await.replication.missing == 0).await;
+
+        home.restart_with(LAPTOP, |_| ()).await;
+        sleep(REPAIR_DELAY).await;
+        assert_eq!(home.on(LAPTOP).status().await.alone, None, "no machine is left to reach");
     });
 }
 
@@ -285,9 +288,9 @@ fn site_is_not_safe_as_of_a_time_after_an_edit_that_is_still_uploading() {
         home.write(NAS, "docs/film", &incompressible_text("film", 2 << 20));
         flush_watches();
         let edited = rfc3339_in(GRACE / 2);
-        // After the first wait the edit is in no version. After the second, its version is published without a copy.
-        for wait in [GRACE, 3 * GRACE] {
+        for (wait, is_published) in [(GRACE, false), (3 * GRACE, true)] {
             sleep(wait).await;
+            assert_eq!(try_run(&mut home, NAS, "ls docs/film").await.is_ok(), is_published);
             for machine in [NAS, DESK] {
                 let site = home.site(machine, "home").await.expect("it is listed");
                 assert!(site.as_of.as_ref().is_some_and(|date| *date <= edited), "{edited} {site:?}");

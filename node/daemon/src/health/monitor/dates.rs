@@ -35,6 +35,13 @@ impl PeerReport {
     pub(super) fn unsaved_since(&self) -> Option<u64> {
         self.unsaved.iter().filter_map(|name| self.dates.folders.get(name)).min().copied()
     }
+
+    /// Like [`unsaved_since`](Self::unsaved_since), but only for the folders that are being saved.
+    pub(super) fn uploading_since(&self) -> Option<u64> {
+        let saving = self.folders.iter().filter(|folder| folder.state == SyncState::Saving);
+        let unsaved = saving.map(|folder| &folder.name).filter(|name| self.unsaved.contains(name));
+        unsaved.filter_map(|name| self.dates.folders.get(name)).min().copied()
+    }
 }
 
 pub(super) fn pin_name(pin: &ResolvedPin) -> String {

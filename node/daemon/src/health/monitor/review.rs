@@ -320,10 +320,11 @@ impl Reviewer {
         let arrived = self.arrivals.take_oldest(|_| true);
         let uploading = {
             let record = node.monitor().record();
-            let others = record.members(node.services()).map(|(_, report)| report);
-            let is_saving =
-                |report: &&PeerReport| report.folders.iter().any(|folder| folder.state == SyncState::Saving);
-            others.chain([&record.own]).filter(is_saving).filter_map(PeerReport::unsaved_since).min()
+            // The last report of a machine that went offline during an upload would hold the dates back indefinitely.
+            let peers = node.services().network.peers();
+            let is_connected = |peer| peers.borrow().peers.get(&peer).is_some_and(|row| row.connected);
+            let others = record.members(node.services()).filter(|(peer, _)| is_connected(*peer));
+            others.map(|(_, report)| report).chain([&record.own]).filter_map(PeerReport::uploading_since).min()
         };
         let Some(saved_at) = arrived.into_iter().chain(uploading).min() else { return };
         self.sites.note_arrival(&mut node.monitor().record(), saved_at);

@@ -26,7 +26,7 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     let departed = node.departed();
     let mut awaited = expected.remembered.clone();
     awaited.retain(|peer| departed.iter().all(|note| note.machine != *peer));
-    // Nobody is left to reach once all the others have been forgotten or locked out, as after a fire.
+    // Isolation is expected once all other machines have been forgotten or locked out.
     let excluded = node.membership().excluded_peers();
     let had_others = !expected.remembered.is_empty() || !departed.is_empty() || !excluded.is_empty();
     let is_member = !excluded.contains(&services.network.local());
