@@ -198,7 +198,7 @@ impl Fs {
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 
-    /// Dismisses the `chosen` ones of the notices that name a path in `name`. Returns whether there were any.
+    /// Dismisses the notices about paths in `name` for which `chosen` returns true. Returns whether there were any.
     pub(crate) async fn dismiss_about_paths(
         &self,
         name: &str,
