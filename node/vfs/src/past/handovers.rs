@@ -69,13 +69,14 @@ impl Past<'_> {
         next: &Publication,
     ) -> Result<Option<WriterEvidence>> {
         let is_shared = next.publisher != old.publisher || !next.lineage.continues.is_empty();
+        let between = old.version + 1..next.version;
         let is_retained = |number| line.versions().iter().any(|version| version.version == number);
         // A concurrent version can have the number of a pruned one, so the continued versions are checked by publisher.
         let is_pruned = |(publisher, number): (&ShortPublisher, &u64)| {
             let is_it = |of: &Publication| of.version == *number && ShortPublisher::from(&of.publisher) == *publisher;
-            *number > old.version && !line.versions().iter().any(is_it)
+            between.contains(number) && !line.versions().iter().any(is_it)
         };
-        let has_gap = !(old.version + 1..next.version).all(is_retained) || next.lineage.continues.iter().any(is_pruned);
+        let has_gap = !between.clone().all(is_retained) || next.lineage.continues.iter().any(is_pruned);
         if is_shared && has_gap {
             return Ok(Some(WriterEvidence::Missing));
         }
