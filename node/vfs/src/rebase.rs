@@ -62,7 +62,12 @@ impl UnsettledVersion {
         // A base from a restored data directory may have been renumbered since, so it is found by its root.
         let edit = line.by(local).find(|own| own.root == self.root).map_or(u64::MAX, |own| own.version);
         let equal = line.by(publisher).filter(|of| of.root == root && (number..edit).contains(&of.version));
-        head.contains(&publisher, equal.map(|of| of.version).min().unwrap_or(number))
+        if let Some(found) = equal.map(|of| of.version).min() {
+            return head.contains(&publisher, found);
+        }
+        // Otherwise its number stands for it, unless that is another version's.
+        let is_other = |of: &Publication| of.version == number && of.root != root && of.lineage.revision.is_none();
+        head.contains(&publisher, number) && !line.by(publisher).filter(|of| of.is_content()).any(is_other)
     }
 }
 
