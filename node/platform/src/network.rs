@@ -58,42 +58,31 @@ pub fn has_vaes_without_avx512() -> bool {
 /// netlink, because `/sys` may describe another network namespace.
 #[cfg(target_os = "linux")]
 pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
-    use rtnetlink::{
-        packet_core::{
-            Emitable as _, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NlasIterator, ParseableParametrized as _,
-        },
-        packet_route::{
-            AddressFamily, RouteNetlinkMessage,
-            link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage},
-        },
-        sys::Socket,
-    };
-    // `Tun` includes tap devices. The other IP tunnels are point-to-point, or have no subnet.
-    const TUNNELS: [InfoKind; 6] =
-        [InfoKind::Tun, InfoKind::Vxlan, InfoKind::Geneve, InfoKind::Wireguard, InfoKind::GreTap, InfoKind::GreTap6];
+    use netlink_packet_core::{Emitable as _, NLM_F_REQUEST, NetlinkBuffer, NetlinkHeader, NlasIterator};
+    use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK, ifinfomsg};
+    // `tun` includes tap devices. The other IP tunnels are point-to-point, or have no subnet.
+    const TUNNELS: [&[u8]; 6] = [b"tun\0", b"vxlan\0", b"geneve\0", b"wireguard\0", b"gretap\0", b"ip6gretap\0"];
 
-    let mut link = LinkMessage::default();
-    link.header.index = index;
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
-    request.header.flags = NLM_F_REQUEST;
-    let mut bytes = Vec::new();
-    request.emit(&mut bytes).map_err(io::Error::other)?;
-    let socket = Socket::new(nix::libc::NETLINK_ROUTE)?;
-    socket.send(&bytes, 0)?;
+    // The request is built here, because `netlink-packet-route` would add 25 seconds to the build for one field.
+    let mut link = [0; size_of::<ifinfomsg>()];
+    link[std::mem::offset_of!(ifinfomsg, ifi_index)..][..size_of::<u32>()].copy_from_slice(&index.to_ne_bytes());
+    let header = NetlinkHeader::from_wire((NetlinkHeader::LEN + link.len()) as u32, RTM_GETLINK, NLM_F_REQUEST, 0, 0);
+    let mut request = Vec::new();
+    header.emit(&mut request).map_err(io::Error::other)?;
+    request.extend(link);
+
+    let socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
+    socket.send(&request, 0)?;
     let (reply, _) = socket.recv_from_full()?;
     let reply = NetlinkBuffer::new(&reply).map_err(io::Error::other)?;
-    if reply.message_type() != nix::libc::RTM_NEWLINK {
+    if reply.message_type() != RTM_NEWLINK {
         return Err(io::Error::other("the kernel does not know the interface"));
     }
-    let attributes = reply.payload().get(size_of::<nix::libc::ifinfomsg>()..).unwrap_or_default();
+    let attributes = reply.payload().get(link.len()..).unwrap_or_default();
     let mut attributes = NlasIterator::new(attributes).map_err(io::Error::other)?;
-    // Only this attribute is parsed, because the library may reject others that a newer kernel has extended.
-    let Some(info) = attributes.find(|attribute| attribute.kind() == nix::libc::IFLA_LINKINFO) else {
-        return Ok(false);
-    };
-    let info = LinkAttribute::parse_with_param(&info, AddressFamily::Unspec).map_err(io::Error::other)?;
-    let is_tunnel_kind = |info: &LinkInfo| matches!(info, LinkInfo::Kind(kind) if TUNNELS.contains(kind));
-    Ok(matches!(info, LinkAttribute::LinkInfo(all) if all.iter().any(is_tunnel_kind)))
+    let Some(info) = attributes.find(|attribute| attribute.kind_bare() == IFLA_LINKINFO) else { return Ok(false) };
+    let mut info = info.nlas().map_err(io::Error::other)?;
+    Ok(info.any(|field| field.kind_bare() == IFLA_INFO_KIND && TUNNELS.contains(&field.value())))
 }
 
 /// Returns whether a network interface is a tunnel, even one that looks like Ethernet. These systems report no kind of
@@ -137,6 +126,12 @@ fn parse_default_gateway(routes: &str) -> Option<Ipv4Addr> {
 #[cfg(target_os = "linux")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kernel_is_asked_about_the_given_interface() {
+        assert!(!is_tunnel("lo", 1).unwrap());
+        assert!(is_tunnel("absent", 1 << 30).is_err());
+    }
 
     #[test]
     fn default_gateway_has_the_lowest_metric() {
