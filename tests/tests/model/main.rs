@@ -254,6 +254,7 @@ fn an_edit_of_a_renumbered_version_keeps_that_version() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn traces_that_left_an_erased_file() {
     for trace in [
         // `nas` writes to two unrelated folders of one name, so its snapshots are listed under either.

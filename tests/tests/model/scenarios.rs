@@ -32,9 +32,6 @@ macro_rules! long_scenarios {
 scenarios! {
     restored_machine_does_not_set_restic_back:
         "nas restic-backup; nas image; nas restic-backup; nas put-back; nas restic-look hurried",
-    archive_that_was_put_back_catches_up_before_the_fire:
-        "pi archive; nas add docs/a; pi image; desk restic-backup; laptop sync photos/a; nas drive-put docs/b;
-         pi put-back; nas add-into docs/c; nas heal; pi fire",
     folder_waits_for_the_machines_that_an_old_image_knew:
         "laptop no-capacity; desk save shared/sub/d; pi image; desk holiday x2; pi save shared/b; nas holiday;
          pi put-back; pi save shared/b",
@@ -117,9 +114,6 @@ scenarios! {
         "nas add docs/a; laptop image hurried; laptop add-into docs/c; laptop put-back; laptop library-remove docs",
     pattern_that_ends_outside_of_a_choice_still_holds_after_it:
         "desk save shared/sub/d; pi ignore shared; pi only shared/sub/d; nas rm-patterns shared; pi join shared",
-    backup_of_a_light_or_restored_machine_brings_a_name_back:
-        "laptop light; nas add docs/a; desk add-into docs/sub/d; laptop from-outside docs; pi add-into docs/b; pi image;
-         nas add-with-policy photos/a; pi put-back; nas heal; pi from-outside photos; desk add-into photos/c",
     only_copies_outlast_a_lost_index_while_the_others_are_off:
         "laptop light; laptop one-copy x4; laptop kill; desk kill; pi kill; nas lose-index; nas neglect; nas follow-advice",
     busy_files_are_stored_and_advice_replaces_two_lost_machines:
@@ -163,20 +157,26 @@ scenarios! {
     open_database_takes_no_foreign_log: "laptop light; laptop open-database; nas open-database",
     refused_device_is_reported: "laptop light; laptop refused-device; nas refused-device",
     sync_says_that_no_other_machine_has_it: "laptop light; laptop sync-alone; nas sync-alone",
-    backup_outlasts_a_move_and_misses_its_snapshots: "laptop light; laptop file-away; nas lose-snapshot",
     upload_is_not_safe: "nas add docs/a; laptop slow-upload",
     wiped_machine_that_is_cut_off_claims_no_safety:
         "nas add docs/a; laptop wipe hurried; laptop offline; laptop what-if docs; laptop watch; laptop add docs/b",
     newcomer_lists_all_names: "nas add docs/a; desk add photos/a; nas newcomer",
     ended_login_outlasts_a_restore: "nas old-login",
     first_sync_removes_no_upload: "nas sync-on-upload",
-    archive_has_what_a_forget_drops: "pi archive; pi late-forget",
     save_that_a_lock_out_has_missed_is_named: "nas missed-save",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }
 
 long_scenarios! {
+    archive_that_was_put_back_catches_up_before_the_fire:
+        "pi archive; nas add docs/a; pi image; desk restic-backup; laptop sync photos/a; nas drive-put docs/b;
+         pi put-back; nas add-into docs/c; nas heal; pi fire",
+    backup_of_a_light_or_restored_machine_brings_a_name_back:
+        "laptop light; nas add docs/a; desk add-into docs/sub/d; laptop from-outside docs; pi add-into docs/b; pi image;
+         nas add-with-policy photos/a; pi put-back; nas heal; pi from-outside photos; desk add-into photos/c",
+    backup_outlasts_a_move_and_misses_its_snapshots: "laptop light; laptop file-away; nas lose-snapshot",
+    archive_has_what_a_forget_drops: "pi archive; pi late-forget",
     new_disk_keeps_the_history:
         "nas add-with-policy docs/a x13; nas wipe; nas drive-put docs/b hurried; nas wait-day",
     newcomer_that_is_cut_off_says_so: "nas broken-join",
