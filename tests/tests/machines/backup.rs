@@ -322,7 +322,7 @@ fn repaired_by_restic() -> Result<(), String> {
     home.run("backup verify usb").ok();
     home.shell("rm $(ls -S usb/data/*/* | head -1)");
     restic(&home, "usb", "rebuild-index");
-    // restic has the `repair` command from version 0.16. The CI part `clients` runs such a version.
+    // restic has the `repair` command from version 0.16. `scripts/soak.sh clients` runs such a version.
     if restic(&home, "usb", "help").contains("  repair ") {
         restic(&home, "usb", "repair snapshots --forget");
     }
