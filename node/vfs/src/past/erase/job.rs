@@ -186,6 +186,7 @@ impl ErasureStep<'_> {
         if !report.is_confirmed() && (is_agreed || self.is_overdue(&report).await) {
             report.waits = [ErasureWait::OwnVersions].into();
             self.fs.dismiss_erasure(self.erasure.id()).await?;
+            self.dismiss_notices(|_| true).await?;
         }
         let first = self.publish(&report).await?;
         if !report.is_confirmed() {
@@ -215,8 +216,6 @@ impl ErasureStep<'_> {
         if self.line().is_some_and(|line| line.is_active() && !line.versions().iter().any(|of| request.precedes(of))) {
             return Ok(None);
         }
-        // This happens only now, because a loss after the deletion concerns a later file at the same path.
-        self.dismiss_notices(|notice| matches!(notice, FsNotice::Lost { .. })).await?;
         if !is_agreed {
             let machine = self.fs.machine_name(&self.erasure.listing.publisher);
             self.fs.give_notice(FsNotice::Erasing { name, machine, id: self.erasure.id().to_owned() }).await?;
@@ -294,7 +293,7 @@ impl ErasureStep<'_> {
             self.unlist_dropped(&version.name, &version.kept).await?;
             report.overwrite = 0;
         }
-        // This is repeated, because links can still arrive from a machine that was offline.
+        // An offline machine can still bring links. A new loss concerns a later file, so its notice stays.
         if self.dismiss_notices(|notice| matches!(notice, FsNotice::LinkEnded { .. })).await? {
             report.overwrite = 0;
         }
