@@ -65,7 +65,7 @@ impl UnsettledVersion {
         if let Some(found) = equal.map(|of| of.version).min() {
             return head.contains(&publisher, found);
         }
-        // Otherwise its number stands for it, unless that is another version's.
+        // Without a version of that root, the number identifies the base, unless a different version now has it.
         let is_other = |of: &Publication| of.version == number && of.root != root && of.lineage.revision.is_none();
         head.contains(&publisher, number) && !line.by(publisher).filter(|of| of.is_content()).any(is_other)
     }

@@ -288,10 +288,12 @@ impl Transaction {
         if file.kind != ContentKind::File || file.annotation.metadata.mode.is_some() {
             return Ok(None);
         }
-        // If the attributes are unavailable, either file may be private, so only a private mode is kept.
-        if source.recorded_mode(from).await.map_or(mode & 0o077 != 0, |own| own.is_some()) {
-            return Ok(None);
-        }
+        let mode = match source.recorded_mode(from).await {
+            Ok(Some(_)) => return Ok(None),
+            Ok(None) => mode,
+            // The unavailable attributes may make the moved file private, so only the owner's permissions are kept.
+            Err(_) => mode & 0o700,
+        };
         // A second put would separate a database from its logs.
         if source.logs_of(from).await?.beside(from).next().is_some() {
             return Ok(None);
@@ -323,7 +325,7 @@ impl Transaction {
     }
 
     /// Prepares the move of the file `root` at `from` by putting the result of [`with_mode`](Self::with_mode) there.
-    /// The put precedes the move, so that it conflicts with a newer file at `from` instead of overwriting it.
+    /// The put precedes the move, so that its precondition protects a file that another machine saves at `from`.
     pub fn set_mode_before_move(&mut self, from: &[String], root: Cid, with_mode: Option<StagedFile>) {
         if let Some(file) = with_mode {
             self.expect(from, If::Is(root));

@@ -185,6 +185,11 @@ impl Client {
         self.http_with(Login::Drive, &format!("PUT /dav/{file}"), Some(token), content.to_owned().into()).await
     }
 
+    /// Moves `from` over the locked `file`.
+    pub async fn move_locked(&self, from: &str, file: &str, token: &str) -> Answer<String> {
+        self.http_with(Login::Drive, &format!("MOVE /dav/{from} /dav/{file}"), Some(token), Body::empty()).await
+    }
+
     async fn http_with(&self, login: Login<'_>, line: &str, lock: Option<&str>, body: Body) -> Answer<String> {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
@@ -217,7 +222,8 @@ impl Client {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         if let Some(token) = lock {
-            request = request.header("if", format!("(<{token}>)"));
+            let resource = words.get(2).map(|destination| format!("<{destination}> ")).unwrap_or_default();
+            request = request.header("if", format!("{resource}(<{token}>)"));
         }
         let response = self.send(request.body(body).expect("a valid request")).await;
         let status = response.status();

@@ -300,6 +300,43 @@ async fn move_that_keeps_a_mode_does_not_overwrite_a_concurrent_edit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_move_over_a_private_file_leaves_no_temporary_file() {
+    let home = Household::found(2).await;
+    let private = home.write(NAS, "docs/private", "old");
+    fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    home.wait_for_file("docs/private", "old").await;
+
+    let nas = home.on(NAS);
+    nas.http(Login::Drive, "PUT /dav/docs/temporary", "new").await.unwrap();
+    nas.http(Login::Drive, "MOVE /dav/docs/temporary /dav/docs/private", "").await.unwrap();
+    home.put(DESK, "docs/private", "edited").await;
+
+    home.wait_for_file("docs unsaved/private", "new").await;
+    until("the temporary file is gone", async || nas.cat("docs/temporary").await.is_err()).await;
+    home.wait_for_file("docs/private", "edited").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn saves_by_a_move_over_a_locked_private_file_do_not_conflict() {
+    let home = Household::found(1).await;
+    let private = home.write(NAS, "docs/private", "old");
+    fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
+    home.sync_with(NAS, json!({})).await.unwrap();
+    home.wait_for_file("docs/private", "old").await;
+
+    let nas = home.on(NAS);
+    let token = nas.lock("docs/private").await.unwrap();
+    for content in ["first", "second"] {
+        nas.http(Login::Drive, "PUT /dav/docs/temporary", content).await.unwrap();
+        nas.move_locked("docs/temporary", "docs/private", &token).await.unwrap();
+        let has_arrived = async || fs::read_to_string(&private).is_ok_and(|text| text == content);
+        until("the save is published", has_arrived).await;
+    }
+    assert_eq!(home.stored_docs().await, "private=second");
+}
+
+#[tokio::test(start_paused = true)]
 async fn moved_entries_keep_inherited_owners() {
     const ALICE: u32 = 61001;
     const BOB: u32 = 61002;

@@ -111,7 +111,7 @@ impl Household {
     }
 
     /// Returns a summary of the files stored in `docs`.
-    async fn stored_docs(&self) -> String {
+    pub(crate) async fn stored_docs(&self) -> String {
         summary(&self.on(NAS).tree("docs").await.expect("it is whole"))
     }
 

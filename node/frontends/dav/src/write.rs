@@ -14,6 +14,7 @@ use p2p_node_api::http::files::BodyClaims;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_node_vfs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, tree::WhenTaken};
 use p2p_protocol::{
+    Cid,
     catalogue::ContentKind,
     dag::{FileAnnotation, FileMetadata},
 };
@@ -297,27 +298,27 @@ impl DavCall {
             self.locks.check(&self.path, true, &tokens)?;
         }
         self.locks.check(&to, true, &tokens)?;
-        let root = entry.link.cid;
         let existed = if moves && is_within(&to, &self.path[..1]) {
             self.note_vacated().await?;
             let with_mode = self.with_mode_of(&to).await?;
+            let root = with_mode.as_ref().map_or(entry.link.cid, |file| file.link.cid);
             let rename = |transaction: &mut Transaction| {
-                transaction.set_mode_before_move(&self.path[1..], root, with_mode);
+                transaction.set_mode_before_move(&self.path[1..], entry.link.cid, with_mode);
                 transaction.rename(&self.path[1..], &to[1..], false);
             };
-            self.place(&to, rename).await?
+            self.place(&to, Some(root), rename).await?
         } else {
             self.copy(entry, &to, moves).await?
         };
-        self.locks.note_saved(&to, root);
         if moves {
             self.locks.forget(&self.path);
         }
         created_or_replaced(existed)
     }
 
-    /// Removes any existing entry at `to` and applies `edit`, in one transaction. Returns whether an entry existed.
-    async fn place(&self, to: &[String], edit: impl FnOnce(&mut Transaction)) -> HttpResult<bool> {
+    /// Removes any existing entry at `to` and applies `edit`, in one transaction. `root` is the entry that `edit` puts
+    /// there, unless it creates an empty folder. Returns whether an entry existed.
+    async fn place(&self, to: &[String], root: Option<Cid>, edit: impl FnOnce(&mut Transaction)) -> HttpResult<bool> {
         let mut transaction = self.begin(to).await?;
         let existing = self.lookup(to).await?;
         self.check_overwrite(existing.is_some())?;
@@ -329,6 +330,9 @@ impl DavCall {
         }
         edit(&mut transaction);
         self.commit(transaction).await?;
+        if let Some(root) = root {
+            self.locks.note_saved(to, root);
+        }
         Ok(existing.is_some())
     }
 
@@ -376,10 +380,11 @@ impl DavCall {
             let why = "these folders are encrypted differently: copy through this computer, then delete the source";
             return Err(failure(StatusCode::BAD_GATEWAY, why));
         } else if is_shallow {
-            self.place(to, |transaction| transaction.mkdir(inside, false)).await?
+            self.place(to, None, |transaction| transaction.mkdir(inside, false)).await?
         } else {
             let link = fs.link_with_modes(&tree, from, entry.link).await?;
             let with_mode = self.with_mode_of(to).await?;
+            let root = with_mode.as_ref().map_or(link.cid, |file| file.link.cid);
             let attributes =
                 if moves { self.begin(to).await?.attributes_to_carry(inside, &tree, from).await? } else { None };
             let put = |transaction: &mut Transaction| {
@@ -392,7 +397,7 @@ impl DavCall {
                     transaction.put_attributes(inside, attributes);
                 }
             };
-            self.place(to, put).await?
+            self.place(to, Some(root), put).await?
         };
         let Some(mut departure) = departure else { return Ok(existed) };
         // Wait until the destination has been published before removing the source, so that the content is always in

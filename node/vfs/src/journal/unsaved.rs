@@ -36,18 +36,22 @@ pub(super) struct WrittenFiles {
 impl WrittenFiles {
     /// Tracks the effect of the next write. `is_placed` says whether it was applied to the name.
     pub(super) fn follow(&mut self, entry: &JournalEntry, is_placed: bool) {
+        let is_moved =
+            |path| entry.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { from, .. } if from == path));
         for edit in &entry.edits {
             match edit {
                 TreeEdit::Put { path, link, .. } => {
-                    self.files.insert(composed_path(path), WrittenFile { link: *link, is_placed });
+                    let old = self.files.insert(composed_path(path), WrittenFile { link: *link, is_placed });
+                    // A move that adds a mode begins with a put, which hides the temporary file from the move.
+                    if let Some(old) = old.filter(|_| !is_placed && is_moved(path)) {
+                        self.note_unmoved(&composed_path(path), &old);
+                    }
                 }
                 TreeEdit::Remove { path } => drop(self.take(path)),
                 TreeEdit::Move { from, to, .. } => {
                     for (path, mut file) in self.take(from) {
-                        let was_new = !self.replaced.contains(&path);
-                        if file.is_placed && !is_placed && was_new {
-                            let expect = TreeEdit::Expect { path: path.clone(), cid: Some(file.link.cid) };
-                            self.leftovers.push(vec![expect, TreeEdit::Remove { path: path.clone() }]);
+                        if !is_placed {
+                            self.note_unmoved(&path, &file);
                         }
                         file.is_placed &= is_placed;
                         self.files.insert([&composed_path(to), &path[from.len()..]].concat(), file);
@@ -58,6 +62,14 @@ impl WrittenFiles {
         }
         let replaced = entry.expects.iter().filter(|(_, before)| before.is_some());
         self.replaced.extend(replaced.map(|(path, _)| composed_path(path)));
+    }
+
+    /// Queues the removal of a `file` that could not be moved away from `path`, if that path was temporary.
+    fn note_unmoved(&mut self, path: &TreePath, file: &WrittenFile) {
+        if file.is_placed && !self.replaced.contains(path) {
+            let expect = TreeEdit::Expect { path: path.clone(), cid: Some(file.link.cid) };
+            self.leftovers.push(vec![expect, TreeEdit::Remove { path: path.clone() }]);
+        }
     }
 
     fn take(&mut self, top: &[String]) -> Vec<(TreePath, WrittenFile)> {
