@@ -43,7 +43,10 @@ impl WrittenFiles {
                 TreeEdit::Put { path, link, .. } => {
                     let old = self.files.insert(composed_path(path), WrittenFile { link: *link, is_placed });
                     // A move that adds a mode begins with a put, which hides the temporary file from the move.
-                    if let Some(old) = old.filter(|_| !is_placed && is_moved(path)) {
+                    if let Some(old) = old
+                        && !is_placed
+                        && is_moved(path)
+                    {
                         self.note_unmoved(&composed_path(path), &old);
                     }
                 }
