@@ -41,9 +41,15 @@ pub enum FsNotice {
     /// `name` was removed and freed while this machine was changing it. It now has only the files written here.
     #[display("{name} was removed on another machine: it now contains only what was added here")]
     Revived { name: String },
-    /// The content that was written to `path`, which starts with `name`, is no longer on any machine.
+    /// The content that was written to `path`, which starts with `name`, is no longer on any machine. `at` is the
+    /// running time, in seconds, at which the loss was detected.
     #[display("The content of {path} was lost after it was written")]
-    Lost { name: String, path: String },
+    Lost {
+        name: String,
+        path: String,
+        #[serde(default)]
+        at: u64,
+    },
     /// The share link to `path`, which starts with `name`, was revoked.
     #[display("The link to {path} was revoked, because a different file or folder seems to be at that path now")]
     LinkEnded { name: String, path: String },
@@ -134,6 +140,8 @@ impl Fs {
                 let place = self.count_rewrite_notices(name)?.min(MAX_REWRITE_NOTICES - 1);
                 NOTICES.key(name, &[place as u8])
             }
+            // The key omits the time, so that a repeated attempt adds no second notice.
+            FsNotice::Lost { name, path, .. } => NOTICES.key(name, &blake3::hash(path.as_bytes()).as_bytes()[..16]),
             _ => NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]),
         };
         self.deps.store.put_record(key, value).await
@@ -230,8 +238,8 @@ impl Fs {
         match self.confirm_in(nodes, link, &job).await {
             Err(why) if self.is_lost(&why) => {
                 drop(job);
-                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
-                    .await?;
+                let path = join_path(&nodes.name, path);
+                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path, at: self.now() }).await?;
                 return Ok(false);
             }
             confirmed => confirmed?,

@@ -372,17 +372,22 @@ async fn an_unrelated_folder_of_the_same_name_keeps_its_own_file_at_that_path() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_notice_about_the_erased_file_is_dismissed() {
-    let home = with_secret(2).await;
-    for path in ["docs/passport", "docs/text"] {
-        let notice = p2p_node::vfs::FsNotice::Lost { name: "docs".to_owned(), path: path.to_owned() };
-        home.on(DESK).library.fs().give_notice(notice).await.expect("the store works");
+async fn a_loss_notice_is_dismissed_only_if_it_concerns_the_erased_file() {
+    const AFTER_THE_DELETION: u64 = u64::MAX;
+    for (at, expected) in [(0, &["docs/text"][..]), (AFTER_THE_DELETION, &["docs/passport", "docs/text"])] {
+        let home = with_secret(2).await;
+        for path in ["docs/passport", "docs/text"] {
+            let notice = p2p_node::vfs::FsNotice::Lost { name: "docs".to_owned(), path: path.to_owned(), at };
+            home.on(DESK).library.fs().give_notice(notice).await.expect("the store works");
+        }
+        home.on(NAS).erase("docs/passport").await.expect("it begins");
+        home.confirm_on(&[DESK], "docs").await;
+        home.wait_until_erased(&[SECRET]).await;
+        let mut notices = Vec::from_iter(home.on(DESK).library.fs().notices().iter().map(ToString::to_string));
+        notices.sort();
+        let expected = expected.iter().map(|path| format!("The content of {path} was lost after it was written"));
+        assert_eq!(notices, Vec::from_iter(expected));
     }
-    home.on(NAS).erase("docs/passport").await.expect("it begins");
-    home.confirm_on(&[DESK], "docs").await;
-    home.wait_until_erased(&[SECRET]).await;
-    let notices = Vec::from_iter(home.on(DESK).library.fs().notices().iter().map(ToString::to_string));
-    assert_eq!(notices, ["The content of docs/text was lost after it was written"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -186,7 +186,6 @@ impl ErasureStep<'_> {
         if !report.is_confirmed() && (is_agreed || self.is_overdue(&report).await) {
             report.waits = [ErasureWait::OwnVersions].into();
             self.fs.dismiss_erasure(self.erasure.id()).await?;
-            self.dismiss_notices(|_| true).await?;
         }
         let first = self.publish(&report).await?;
         if !report.is_confirmed() {
@@ -267,10 +266,12 @@ impl ErasureStep<'_> {
         self.keep_until_agreed(&self.erasure, line, &tainted).await
     }
 
-    /// Dismisses the `chosen` notices that name an erased path. Returns whether there were any.
-    async fn dismiss_notices(&self, chosen: fn(&FsNotice) -> bool) -> Result<bool> {
+    /// Dismisses the notices that name an erased path, and returns whether there were any. The deletion had arrived by
+    /// the running time `since`, so a later loss may concern another file, and its notice stays.
+    async fn dismiss_notices(&self, since: u64) -> Result<bool> {
         let paths = &self.erasure.request.paths;
-        let is_erased = |notice: &FsNotice, path: &[String]| chosen(notice) && !paths.spans_along(path).is_empty();
+        let is_later = |notice: &FsNotice| matches!(notice, FsNotice::Lost { at, .. } if *at > since);
+        let is_erased = |notice: &FsNotice, path: &[String]| !is_later(notice) && !paths.spans_along(path).is_empty();
         let mut has_any = false;
         for folder in &self.scope.0 {
             has_any |= self.fs.dismiss_about_paths(&folder.name, is_erased).await?;
@@ -293,8 +294,7 @@ impl ErasureStep<'_> {
             self.unlist_dropped(&version.name, &version.kept).await?;
             report.overwrite = 0;
         }
-        // An offline machine can still bring links. A new loss concerns a later file, so its notice stays.
-        if self.dismiss_notices(|notice| matches!(notice, FsNotice::LinkEnded { .. })).await? {
+        if self.dismiss_notices(report.since).await? {
             report.overwrite = 0;
         }
         let held = self.search_held().await?.found;
