@@ -294,10 +294,6 @@ impl Transaction {
             // The unavailable attributes may make the moved file private, so only the owner's permissions are kept.
             Err(_) => mode & 0o700,
         };
-        // A second put would separate a database from its logs.
-        if source.logs_of(from).await?.beside(from).next().is_some() {
-            return Ok(None);
-        }
         let mut annotation = file.annotation.clone();
         annotation.metadata.mode = Some(mode);
         self.annotate(&file, &annotation).await.map(Some)

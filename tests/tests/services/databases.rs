@@ -3,7 +3,7 @@
 
 mod whole;
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use p2p_node::api::commands::{
     cat::DatabaseLogsRequest,
@@ -109,6 +109,42 @@ async fn a_log_is_moved_removed_and_restored_with_its_database() {
         home.put(NAS, "docs/a/travel-journal", "2").await;
         home.rm(NAS, "docs/a/travel").await;
         assert_eq!(home.marks("docs/a").await, "travel-journal=2", "its name alone makes no log");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_database_that_replaces_a_private_one_gets_its_mode_and_keeps_its_own_log() {
+    for is_two_way in [false, true] {
+        let home = Household::found(1).await;
+        for way in ["command", "dav"] {
+            home.write_database(&format!("docs/{way}/x.db"), "old", true);
+            let private = home.machines.home(NAS, &format!("docs/{way}/x.db"));
+            fs::set_permissions(private, fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        if is_two_way {
+            home.sync_with(NAS, json!({})).await.unwrap();
+        } else {
+            home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        }
+
+        // In the second round, nothing of the first may be paired with the log, which arrives before its database.
+        for mark in ["first", "new"] {
+            for way in ["command", "dav"] {
+                home.dav_put(&format!("{way}/new.db-wal"), log(mark)).await;
+                home.dav_put(&format!("{way}/new.db"), database(mark)).await;
+            }
+            home.mv(&["docs/command/new.db"], "docs/command/x.db").await;
+            home.on(NAS).http(Login::Drive, "MOVE /dav/docs/dav/new.db /dav/docs/dav/x.db", "").await.unwrap();
+        }
+
+        let got = tempfile::tempdir().unwrap();
+        let docs = got.path().join("docs");
+        home.on(NAS).library.get("docs", &docs).await.unwrap();
+        for way in ["command", "dav"] {
+            assert_eq!(marks_in(&docs.join(way)), "x.db=new x.db-wal=new", "{way}, two-way: {is_two_way}");
+            let mode = fs::metadata(docs.join(way).join("x.db")).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{way}, two-way: {is_two_way}");
+        }
     }
 }
 

@@ -53,10 +53,14 @@ fn arrival(edit: &TreeEdit) -> Option<(&TreePath, Option<Cid>)> {
 }
 
 impl DatabaseArrivals {
-    /// Records the arrival of every entry that `edits` put or move.
+    /// Records the arrival of every entry that `edits` put or move, unless the next edit moves it on.
     pub(crate) fn note_edits(&self, name: &str, edits: &[TreeEdit]) {
-        for (path, root) in edits.iter().filter_map(arrival) {
-            self.note(name, path, root);
+        for (at, edit) in edits.iter().enumerate() {
+            if let Some((path, root)) = arrival(edit)
+                && !matches!(edits.get(at + 1), Some(TreeEdit::Move { from, .. }) if from == path)
+            {
+                self.note(name, path, root);
+            }
         }
     }
 
