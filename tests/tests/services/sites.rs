@@ -300,6 +300,34 @@ fn site_is_not_safe_as_of_a_time_after_an_edit_that_is_still_uploading() {
 }
 
 #[test]
+fn upload_holds_the_date_of_an_archive_back_only_while_its_machine_is_online() {
+    for is_online in [true, false] {
+        with_date(async |_| {
+            let mut home = Household::with_cottage(3, 1).await;
+            home.restart_with(LAPTOP, |settings| settings.archive = Some(true)).await;
+            home.write(DESK, "docs/text", "first");
+            try_run(&mut home, DESK, "sync ~/docs --name docs").await.expect("it is saved");
+            home.wait_until_home_can_be_lost().await;
+            home.machines.set_link(LinkProfile { bytes_per_second: 4000, ..NEAR });
+            home.write(DESK, "docs/film", &incompressible_text("film", 2 << 20));
+            flush_watches();
+            let edited = rfc3339_in(GRACE / 2);
+            sleep(GRACE).await;
+            if !is_online {
+                home.machines.kill(DESK).await;
+            }
+            sleep(GRACE).await;
+
+            // A connected archive that has every version is complete as of now.
+            home.machines.kill(LAPTOP).await;
+            sleep(GRACE).await;
+            let date = home.far_date(true).await.expect("it has been complete");
+            assert_eq!(date <= edited, is_online, "{date} {edited}");
+        });
+    }
+}
+
+#[test]
 fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() {
     for is_archive in [false, true] {
         with_date(async |_| {
