@@ -12,6 +12,7 @@ mod file_bytes;
 mod kept_uses;
 mod losses;
 mod modes;
+mod moves;
 mod store;
 pub(crate) mod uses;
 
@@ -35,6 +36,7 @@ pub(crate) use self::{
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
     kept_uses::UseCache,
     modes::{attribute_root, recorded_modes},
+    moves::PathMoves,
     store::{StoredTree, TreeRoots, confirm_root, submit_all},
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};

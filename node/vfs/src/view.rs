@@ -35,7 +35,7 @@ pub use self::{
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,
-    tree::{DraftNodes, EditableTree, Placed, TreeDraft, TreeEdit, fetch_node, join_path},
+    tree::{DraftNodes, EditableTree, PathMoves, Placed, TreeDraft, TreeEdit, composed_path, fetch_node, join_path},
 };
 
 /// An immutable snapshot of a name. It holds no lock while it waits for a peer. Cheap to clone, and all its reads are
@@ -52,6 +52,8 @@ pub struct View {
     revision: u64,
     /// The view of the version's attribute tree, once it was needed.
     attributes: Arc<OnceLock<Option<View>>>,
+    /// The unpublished moves, which the attribute tree has not followed yet.
+    moves: Arc<PathMoves>,
 }
 
 impl Fs {
@@ -134,7 +136,15 @@ impl View {
     pub(crate) fn of_nodes(fs: &Fs, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
-        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft, revision: 0, attributes: Arc::default() }
+        Self {
+            fs: fs.clone(),
+            tree: Arc::new(tree),
+            source,
+            draft,
+            revision: 0,
+            attributes: Arc::default(),
+            moves: Arc::default(),
+        }
     }
 
     /// Makes this handle's reads give up when no peer is sending.
@@ -152,12 +162,17 @@ impl View {
     }
 
     /// Returns this view with `edits` applied. The open directories are copied only if another reader shares this view.
-    pub(crate) async fn with(self, edits: &[TreeEdit]) -> Result<(Self, Placed)> {
+    pub(crate) async fn with(mut self, edits: &[TreeEdit]) -> Result<(Self, Placed)> {
         let mut draft = match Arc::try_unwrap(self.draft) {
             Ok(only) => only.into_inner().unwrap_or_else(PoisonError::into_inner),
             Err(shared) => lock(&shared).clone(),
         };
         let placed = draft.apply_all(edits).await?;
+        for edit in edits {
+            if let TreeEdit::Move { from, to, .. } = edit {
+                Arc::make_mut(&mut self.moves).0.push((composed_path(from), composed_path(to)));
+            }
+        }
         Ok((Self { draft: Arc::new(Mutex::new(draft)), revision: rand::random(), ..self }, placed))
     }
 

@@ -5,7 +5,6 @@ use std::{
     io::Cursor,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::Path,
-    time::Duration,
 };
 
 use axum::{
@@ -291,11 +290,9 @@ async fn move_that_keeps_a_mode_does_not_overwrite_a_concurrent_edit() {
         }
         // The move waits in the journal, so this edit is published first.
         home.put(DESK, "docs/moved", "edited").await;
-        tokio::time::sleep(Duration::from_mins(1)).await;
 
-        home.check_out(DESK, "docs").await;
-        let read = |file| fs::read_to_string(home.machines.home(DESK, "docs").join(file)).unwrap_or_default();
-        assert!(["moved", "private"].map(read).contains(&"edited".to_owned()), "{way}");
+        home.wait_for_file("docs unsaved/private", "old").await;
+        home.wait_for_file("docs/moved", "edited").await;
     }
 }
 
@@ -334,6 +331,24 @@ async fn saves_by_a_move_over_a_locked_private_file_do_not_conflict() {
         until("the save is published", has_arrived).await;
     }
     assert_eq!(home.stored_docs().await, "private=second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn recorded_mode_follows_an_unpublished_move() {
+    for (method, target) in [("COPY", "copy"), ("MOVE", "script")] {
+        let home = Household::found(1).await;
+        home.sh(NAS, "put cle\u{301} 1; chmod 600 cle\u{301}; put script 2; chmod 755 script");
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+
+        let nas = home.on(NAS);
+        // The client spells the name in the other Unicode form.
+        nas.http(Login::Drive, "MOVE /dav/docs/cl%C3%A9 /dav/docs/moved", "").await.unwrap();
+        nas.http(Login::Drive, &format!("{method} /dav/docs/moved /dav/docs/{target}"), "").await.unwrap();
+
+        home.check_out(NAS, "docs").await;
+        let path = home.machines.home(NAS, "docs").join(target);
+        assert_eq!(fs::metadata(path).unwrap().mode() & 0o777, 0o600, "{method}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -353,11 +353,15 @@ impl DavCall {
         let (target, inside) = split_name(to)?;
         let is_folder = entry.kind == ContentKind::Directory;
         let departure = if moves { Some(fs.begin_write(source, Author::Drive).await?) } else { None };
-        let tree = if is_folder || moves { fs.published(source).await? } else { fs.view(source).await?.tree().clone() };
+        let view = if is_folder || moves { View::of(fs, fs.published(source).await?) } else { fs.view(source).await? };
+        let tree = view.tree().clone();
         if is_folder {
             entry.link = fs.locate_entry(&tree, from).await?.link;
-            View::of(fs, tree.clone()).check_path_lengths(from, target, inside).await?;
+            view.check_path_lengths(from, target, inside).await?;
         }
+        let published_path = view.published_path(from);
+        // The commit copies a view that is still shared.
+        drop(view);
         if moves && from.is_empty() {
             if inside.is_empty() {
                 self.check_overwrite(self.entry(to).await?.is_some())?;
@@ -382,7 +386,10 @@ impl DavCall {
         } else if is_shallow {
             self.place(to, None, |transaction| transaction.mkdir(inside, false)).await?
         } else {
-            let link = fs.link_with_modes(&tree, from, entry.link).await?;
+            let link = match published_path {
+                Some(path) => fs.link_with_modes(&tree, &path, entry.link).await?,
+                None => entry.link,
+            };
             let with_mode = self.with_mode_of(to).await?;
             let root = with_mode.as_ref().map_or(link.cid, |file| file.link.cid);
             let attributes =

@@ -312,6 +312,8 @@ impl Drive {
         let (view, _) = self.view(to).await?;
         let mode = view.notable_mode_at(target).await?;
         let with_mode = transaction.with_mode(&view, source, mode).await?;
+        // The commit copies a view that is still shared.
+        drop(view);
         make_space(&mut transaction, target, old.as_ref());
         transaction.set_mode_before_move(source, entry.link.cid, with_mode);
         transaction.rename(source, target, false);

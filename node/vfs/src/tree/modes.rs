@@ -112,8 +112,14 @@ impl Fs {
     /// Fails if a directory on the way to such an entry is unavailable, or if the store fails.
     #[boxed]
     pub async fn link_with_modes(&self, tree: &EditableTree, path: &[String], link: ChildLink) -> Result<ChildLink> {
+        let Some(attributes) = attribute_root(&tree.head) else { return Ok(link) };
+        // The attribute tree needs the path in the tree's own Unicode form. An unpublished entry has no attributes.
+        let stored = match self.locate_entry(tree, path).await {
+            Err(FsError::NotFound(_) | FsError::NotFolder(_)) => return Ok(link),
+            found => found?.path,
+        };
         let nodes = self.nodes(tree);
-        let modes = recorded_modes(&nodes, attribute_root(&tree.head), path).await?;
+        let modes = recorded_modes(&nodes, Some(attributes), &stored).await?;
         match self.put_modes_in_nodes(&nodes, link.cid, modes, tree.head.replicas).await? {
             root if root == link.cid => Ok(link),
             root => nodes.link_to(root, None).await,

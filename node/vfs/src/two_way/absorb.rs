@@ -23,25 +23,11 @@ use super::{
 };
 use crate::{
     FsError, Result,
-    tree::{DraftNodes, TreePath, check_new_path},
+    tree::{DraftNodes, PathMoves, TreePath, check_new_path},
 };
 
 /// Maximum number of root chunks read concurrently.
 const CONCURRENT_READS: usize = 64;
-
-/// The moves in a list of edits, in order, with paths in composed Unicode form.
-#[derive(Default, Debug)]
-pub(super) struct PathMoves(pub(super) Vec<(TreePath, TreePath)>);
-
-impl PathMoves {
-    /// Returns where the entry at `path` was before the first `count` moves, or `None` if it was created since.
-    pub(super) fn origin(&self, path: &[String], count: usize) -> Option<TreePath> {
-        self.0[..count].iter().rev().try_fold(path.to_vec(), |path, (from, to)| match path.strip_prefix(&to[..]) {
-            Some(rest) => Some([from, rest].concat()),
-            None => (!path.starts_with(from)).then_some(path),
-        })
-    }
-}
 
 /// How a new tree was produced.
 #[derive(Debug)]

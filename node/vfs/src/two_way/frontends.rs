@@ -15,7 +15,7 @@ use p2p_protocol::{
 
 use super::{
     TwoWayCommit, TwoWayName, TwoWayWishes,
-    absorb::{PathMoves, TreeAbsorber, TreeAuthor},
+    absorb::{TreeAbsorber, TreeAuthor},
     draw::DrawnTree,
     groups::{repositories_in, reset_for},
     reseal::Resealer,
@@ -24,7 +24,7 @@ use crate::{
     CopyWait, FsError, Receipt, Result, TreeParent, TreeRequest, VersionRemark, View,
     commit::{EditSource, deleted},
     database::database_of_log,
-    tree::{EditableTree, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
+    tree::{EditableTree, PathMoves, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
     volume::{Publisher, Volume},
 };
 

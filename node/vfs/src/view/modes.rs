@@ -12,7 +12,7 @@ use p2p_protocol::{
 use super::{FsEntry, View};
 use crate::{
     Result,
-    tree::{attribute_root, fetch_node},
+    tree::{TreePath, attribute_root, composed_path, fetch_node},
 };
 
 const CONCURRENT_READS: usize = 64;
@@ -55,6 +55,15 @@ impl View {
         stream::iter(notes).buffer_unordered(CONCURRENT_READS).count().await;
     }
 
+    /// Returns where the entry at `path` was before the unpublished moves, which is where the attribute tree has it.
+    /// Returns `None` if the entry took the place of one that was moved away.
+    pub fn published_path(&self, path: &[String]) -> Option<TreePath> {
+        let composed = composed_path(path);
+        let origin = self.moves.origin(&composed, self.moves.0.len())?;
+        // The exact spelling distinguishes two entries whose names differ only in their Unicode form.
+        Some(if origin == composed { path.to_vec() } else { origin })
+    }
+
     fn attribute_view(&self) -> Option<Self> {
         let open = || Some(Self::at(&self.fs, attribute_root(&self.tree.head)?, (*self.tree).clone()));
         let cached = self.attributes.get_or_init(open).clone()?;
@@ -64,7 +73,8 @@ impl View {
 
     pub(crate) async fn recorded_mode(&self, path: &[String]) -> Result<Option<u32>> {
         let Some(view) = self.attribute_view() else { return Ok(None) };
-        let mut path = attribute_path(path);
+        let Some(origin) = self.published_path(path) else { return Ok(None) };
+        let mut path = attribute_path(&origin);
         let mut link = view.link(&path).await?;
         if link.is_some_and(|link| link.cid.codec != Codec::Raw) {
             path.push(OWN_ATTRIBUTES.to_owned());
