@@ -58,8 +58,8 @@ pub(crate) fn connect(
         }
         BackupTarget::Rest(_) => http::RestClient::to_server(target, certificates.as_deref(), bandwidth.clone())?,
         BackupTarget::Rclone(remote) => {
-            let process = bridge.run(rclone::RcloneProcess::start(remote.clone()))??;
-            http::RestClient::to_rclone(target, process, bandwidth.clone())
+            let server = bridge.run(rclone::RcloneServer::start(remote.clone()))??;
+            http::RestClient::to_rclone(target, server, bandwidth.clone())
         }
     };
     Ok(Arc::new(RestStorage::new(client, bridge.clone())))

@@ -30,7 +30,7 @@ use p2p_node_util::lock;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{rclone::RcloneProcess, target::BackupTarget, trust::trusting};
+use super::{rclone::RcloneServer, target::BackupTarget, trust::trusting};
 use crate::error::{BackupError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,7 +52,7 @@ enum RestTransport {
     /// Plain HTTP has its own client, because it must work on a system without root certificates.
     Plain(Client<HttpConnector, PacedRequestBody>),
     Tls(Client<HttpsConnector<HttpConnector>, PacedRequestBody>),
-    Rclone(RcloneProcess),
+    Rclone(RcloneServer),
 }
 
 pub(super) struct RestClient {
@@ -122,8 +122,8 @@ impl RestClient {
         })
     }
 
-    pub(super) fn to_rclone(target: &BackupTarget, process: RcloneProcess, bandwidth: BandwidthLimiter) -> Self {
-        let transport = RestTransport::Rclone(process);
+    pub(super) fn to_rclone(target: &BackupTarget, rclone: RcloneServer, bandwidth: BandwidthLimiter) -> Self {
+        let transport = RestTransport::Rclone(rclone);
         Self { target: target.clone(), transport, base: "http://localhost/".to_owned(), authorization: None, bandwidth }
     }
 
@@ -150,9 +150,9 @@ impl RestClient {
 
     /// Returns the reason for a failure with credentials redacted. If rclone has logged an error, that replaces `why`.
     pub(super) async fn explain(&self, why: &str) -> String {
-        let RestTransport::Rclone(process) = &self.transport else { return self.target.redact(why) };
+        let RestTransport::Rclone(rclone) = &self.transport else { return self.target.redact(why) };
         sleep(LOG_DELAY).await;
-        match process.complaint() {
+        match rclone.complaint() {
             complaint if complaint.is_empty() => self.target.redact(why),
             complaint => self.target.redact(&format!("rclone says: {complaint}")),
         }
@@ -180,7 +180,7 @@ impl RestClient {
         let response: Response<Incoming> = match &self.transport {
             RestTransport::Plain(client) => client.request(request).await?,
             RestTransport::Tls(client) => client.request(request).await?,
-            RestTransport::Rclone(process) => process.requests.clone().send_request(request).await?,
+            RestTransport::Rclone(rclone) => rclone.connection().await?.send_request(request).await?,
         };
         let status = response.status();
         let location = response.headers().get(header::LOCATION).and_then(|place| place.to_str().ok());
@@ -196,10 +196,10 @@ impl RestClient {
             self.bandwidth.charge_download(bytes.len()).await;
             *lock(moved_at) = Instant::now();
         }
-        if let RestTransport::Rclone(process) = &self.transport
+        if let RestTransport::Rclone(rclone) = &self.transport
             && status.is_success()
         {
-            process.forget_complaint();
+            rclone.forget_complaint();
         }
         Ok(RestAnswer { status, body: body.freeze(), location })
     }

@@ -27,16 +27,47 @@ const MAX_LINE_BYTES: u64 = 4096;
 /// Where Homebrew and MacPorts install rclone. The `PATH` of a macOS service includes none of these directories.
 const MAC_PLACES: [&str; 3] = ["/opt/homebrew/bin/rclone", "/usr/local/bin/rclone", "/opt/local/bin/rclone"];
 
-pub(super) struct RcloneProcess {
-    pub(super) requests: SendRequest<PacedRequestBody>,
+pub(super) struct RcloneServer {
+    remote: String,
+    process: tokio::sync::Mutex<RcloneProcess>,
     /// The last error in rclone's log. Its HTTP responses contain only a status code.
     complaint: Arc<Mutex<String>>,
+}
+
+impl RcloneServer {
+    pub(super) async fn start(remote: String) -> Result<Self> {
+        let complaint = Arc::default();
+        let process = RcloneProcess::start(&remote, Arc::clone(&complaint)).await?.into();
+        Ok(Self { remote, process, complaint })
+    }
+
+    /// Returns the connection to rclone, restarting it if it has exited without logging an error, as it does when the
+    /// HTTP/2 handshake stalls for two seconds. A logged error, such as a refused login, would only recur.
+    pub(super) async fn connection(&self) -> Result<SendRequest<PacedRequestBody>> {
+        let mut process = self.process.lock().await;
+        if process.requests.is_closed() && self.complaint().is_empty() {
+            *process = RcloneProcess::start(&self.remote, self.complaint.clone()).await?;
+        }
+        Ok(process.requests.clone())
+    }
+
+    pub(super) fn complaint(&self) -> String {
+        lock(&self.complaint).clone()
+    }
+
+    pub(super) fn forget_complaint(&self) {
+        lock(&self.complaint).clear();
+    }
+}
+
+struct RcloneProcess {
+    requests: SendRequest<PacedRequestBody>,
     _child: Child,
     _driver: AbortOnDropHandle<()>,
 }
 
 impl RcloneProcess {
-    pub(super) async fn start(remote: String) -> Result<Self> {
+    async fn start(remote: &str, complaint: Arc<Mutex<String>>) -> Result<Self> {
         let failed = |why: String| BackupError::NoRclone(why);
         let mut command = helper_command(program());
         // Pass the remote through the environment, because it may contain keys and every user can see a process's
@@ -54,19 +85,10 @@ impl RcloneProcess {
         let pipes = TokioIo::new(tokio::io::join(output, input));
         let (requests, connection) =
             http2::handshake(TokioExecutor::new(), pipes).await.map_err(|why| failed(why.to_string()))?;
-        let complaint = Arc::<Mutex<String>>::default();
-        let reading = keep_last_line(log, complaint.clone());
+        let reading = keep_last_line(log, complaint);
         // A connection error can be ignored here, because the requests report it.
         let driver = tokio::spawn(async move { drop(tokio::join!(connection, reading)) });
-        Ok(Self { requests, complaint, _child: child, _driver: AbortOnDropHandle::new(driver) })
-    }
-
-    pub(super) fn complaint(&self) -> String {
-        lock(&self.complaint).clone()
-    }
-
-    pub(super) fn forget_complaint(&self) {
-        lock(&self.complaint).clear();
+        Ok(Self { requests, _child: child, _driver: AbortOnDropHandle::new(driver) })
     }
 }
 

@@ -21,6 +21,7 @@ pub fn trials() -> Vec<Trial> {
         with_rclone("rest_server_gets_it_and_its_login_stays_secret", rest_server),
         with_rclone("first_run_goes_on_after_kills_and_keeps_a_prune_out", slow_run),
         with_rclone("version_that_is_removed_during_a_run_is_written_whole", removed_version),
+        with_rclone("rclone_that_exits_is_started_again", exiting_rclone),
         trial("network_that_refuses_deletions_gets_it_and_the_own_network_does_not", other_network),
         trial_with("backup::bucket_gets_it_through_rclone", &["restic", "python3", "rclone", "weed"], bucket),
     ]
@@ -166,6 +167,22 @@ fn other_network() -> Result<(), String> {
     // The refused command has left a repository behind, which is marked as the backup of a p2p-node.
     assert_eq!(home.fields("backup", &["other_backups"]), [r#"["own"]"#]);
     judge(&home, &address);
+    Ok(())
+}
+
+fn exiting_rclone() -> Result<(), String> {
+    let programs = ScratchDir::new("rclone");
+    let path = std::env::var("PATH").expect("a search path");
+    // Every other start exits once the connection is open.
+    let script = r#"#!/bin/sh
+        rm "$0.exited" 2>/dev/null && PATH=${PATH#*:} exec rclone "$@"
+        touch "$0.exited" "$0.used" && head -c 1 >/dev/null"#;
+    std::fs::write(programs.join("rclone"), script).expect("write");
+    let home = with_sample(NODE.daemon().environment("PATH", &format!("{}:{path}", programs.path().display())));
+    home.shell(&format!("chmod +x {}", programs.join("rclone").display()));
+    back_up(&home, &format!("rclone::local:{}", home.path("repository").display()));
+    assert!(programs.join("rclone.used").exists());
+    judge(&home, "repository");
     Ok(())
 }
 
