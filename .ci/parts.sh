@@ -15,6 +15,9 @@ longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|t
   | (binary(simulation) & test(/^sites::nine_hundred_and_ninety_nine_nodes/))
   | (binary(services) & test(/::a_busy_file_displaces_no_replaced_content|::two_households_swap_space_for_90_days/))
   | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_(a_prune|an_erasure))/))'
+# The tests that CI may postpone. One browser test always runs.
+costly_names="^($(grep -v '^#' .ci/costly-tests | paste -sd '|'))"
+costly_tests="test(/$costly_names/) - test(=browser::files_machines_and_verdict_are_shown)"
 
 fail() { echo "CI: $*" >&2 && exit 1; }
 need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
@@ -52,11 +55,17 @@ part_page() {
   scripts/check-page.sh
 }
 
-part_clippy() {
+# cargo_lint COMMAND...: runs a Cargo command with clippy as the compiler, and fails on any warning. Unlike with
+# `cargo clippy`, rustdoc can then reuse the checked crates.
+cargo_lint() {
   cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
-  cargo clippy --locked --workspace --all-targets -- -D warnings
+  RUSTC_WORKSPACE_WRAPPER=clippy-driver CARGO_BUILD_WARNINGS=deny cargo "$@" --locked --workspace
+}
+
+part_clippy() {
+  cargo_lint check --all-targets
   # `--all-targets` skips targets with `test = false` and `bench = false`, so they need a second run.
-  cargo clippy --locked --workspace --test '*' --bench '*' -- -D warnings
+  cargo_lint check --test '*' --bench '*'
 }
 
 part_network() {
@@ -89,7 +98,8 @@ part_tests() {
   RUST_TEST_THREADS=6 without_skips timeout --verbose 30m cargo test --locked --workspace --no-fail-fast </dev/null
 }
 
-part_suites() {
+# run_suites FILTER: runs the tests of the slow suites that match the nextest filter FILTER
+run_suites() {
   need_root
   need_all
   scripts/check-page.sh --install
@@ -97,7 +107,13 @@ part_suites() {
   local scenarios='binary(model) & test(/^scenarios::/) - test(/^scenarios::long::/)'
   # The upgrade test needs a build of the last release, so `scripts/soak.sh` runs it.
   cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
-    --filterset "not ($scenarios) & not ($longest_tests) & not (binary(daemons) & test(/^upgrade::/))"
+    --filterset "($1) & not ($scenarios) & not ($longest_tests) & not (binary(daemons) & test(/^upgrade::/))"
+}
+
+part_suites() { run_suites "not ($costly_tests)"; }
+
+part_costly() {
+  run_suites "$costly_tests"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }
@@ -161,15 +177,15 @@ part_benchmark() {
 part_rustdoc() {
   # `--examples` gives dependencies the same features as in the clippy run, so they are not checked again.
   # The `--bin` pattern excludes the p2p-node program, whose pages would overwrite the library's.
-  RUSTDOCFLAGS="-D warnings" nice -n 5 \
-    cargo doc --locked --workspace --lib --bin '[!p]*' --examples --no-deps --document-private-items
+  cargo_lint doc --lib --bin '[!p]*' --examples --no-deps --document-private-items
 }
 
-# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG: fails unless nextest ran every test that `cargo test` ignored as "run
-# by .ci/run"
+# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG...: fails unless nextest ran every test that `cargo test` ignored as
+# "run by .ci/run". Without a log of the costly tests, it does not expect those.
 check_ignored_tests_ran() {
   local missed
   missed=$(comm -23 <(sed -n 's|^test \(.*\) \.\.\. ignored, run by \.ci/run$|\1|p' "$1" | sort -u) \
-    <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "$2" | sort -u))
+    <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "${@:2}" | sort -u))
+  (($# > 2)) || missed=$(sed -E "/$costly_names/d" <<<"$missed")
   [[ -z $missed ]] || { printf 'These tests are meant to run in CI, but did not run:\n%s\n' "$missed" && false; }
 }

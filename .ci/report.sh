@@ -49,6 +49,7 @@ print_causes() {
   local outcome part log
   while read -r outcome part; do
     log=$1/$part
+    [[ -f $log ]] || continue
     flaky_tests "$log" | print_tests "second try" "$log"
     [[ $outcome == FAILED ]] || continue
     printf '\n== why %s failed\n' "$part"

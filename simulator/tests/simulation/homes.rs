@@ -1,6 +1,6 @@
 //! Scenarios for home networks, with unequal disks, sleeping laptops and archives.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use p2p_simulator::{
     homes::{home_settings, run},
@@ -27,11 +27,20 @@ fn home(machines: &[(NodeTraits, u64)], copies: u8) -> World {
     world
 }
 
-#[test]
-fn seeds_never_drop_a_needed_copy() {
-    let stats = (0..60).map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+fn check_seeds(seeds: Range<u64>) {
+    let stats = seeds.clone().map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
     let evicting = stats.filter(|stats| stats.evicted > 0).count();
-    assert!(evicting >= 15, "only {evicting} homes evicted anything");
+    assert!(evicting >= seeds.count() / 4, "only {evicting} homes evicted anything");
+}
+
+#[test]
+fn first_seeds_never_drop_a_needed_copy() {
+    check_seeds(0..16);
+}
+
+#[test]
+fn later_seeds_never_drop_a_needed_copy() {
+    check_seeds(16..60);
 }
 
 #[test]

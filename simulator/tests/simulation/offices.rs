@@ -1,6 +1,6 @@
 //! Scenarios for office networks, with a few large disks among many small ones, and machines that join and leave.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use p2p_simulator::{
     homes::home_settings,
@@ -13,11 +13,20 @@ use p2p_simulator::{
 
 use crate::steps::{HOUR, MINUTE, apply, wait};
 
-#[test]
-fn seeds_never_drop_a_needed_copy() {
-    for seed in 0..20 {
+fn check_seeds(seeds: Range<u64>) {
+    for seed in seeds {
         offices::run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
+}
+
+#[test]
+fn first_seeds_never_drop_a_needed_copy() {
+    check_seeds(0..5);
+}
+
+#[test]
+fn later_seeds_never_drop_a_needed_copy() {
+    check_seeds(5..20);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Scenarios for networks at several sites.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use p2p_protocol::{
     Key,
@@ -33,11 +33,20 @@ fn two_sites(at_home: usize, far: &[u64]) -> World {
     world
 }
 
-#[test]
-fn seeds_never_leave_a_chunk_at_one_site() {
-    let stats = (0..60).map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+fn check_seeds(seeds: Range<u64>) {
+    let stats = seeds.clone().map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
     let evicting = stats.filter(|stats| stats.evicted > 0).count();
-    assert!(evicting >= 15, "only {evicting} networks evicted anything");
+    assert!(evicting >= seeds.count() / 4, "only {evicting} networks evicted anything");
+}
+
+#[test]
+fn first_seeds_never_leave_a_chunk_at_one_site() {
+    check_seeds(0..16);
+}
+
+#[test]
+fn later_seeds_never_leave_a_chunk_at_one_site() {
+    check_seeds(16..60);
 }
 
 #[test]
