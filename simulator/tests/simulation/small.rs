@@ -9,7 +9,7 @@ use p2p_simulator::{
     world::quick_settings,
 };
 
-/// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test --workspace --test simulation small::first`.
+/// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test --workspace --test simulation first_fifty`.
 fn seed_from_env() -> Option<u64> {
     std::env::var("P2P_TEST_SEED").ok().and_then(|seed| seed.parse().ok())
 }
@@ -38,16 +38,11 @@ fn run(seeds: Range<u64>) {
     assert!(seed_from_env().is_some() || !reached.contains(&0), "the seeds miss a case of histories: {reached:?}");
 }
 
-#[test]
-fn first_seeds() {
-    run(0..15);
-}
-
-// The other seeds are split into four tests so that they run in parallel.
+// The seeds are split into four tests so that they run in parallel.
 
 #[test]
-fn later_seeds() {
-    run(15..50);
+fn the_first_fifty_seeds() {
+    run(0..50);
 }
 
 #[test]
