@@ -5,7 +5,7 @@
 
 set -euo pipefail
 
-readonly last_release=9d4c091c
+readonly last_release=f39c2c46
 
 if [[ ${1-} == -h || ${1-} == --help ]]; then
     sed -n '2,4s/^# \{0,1\}//p' "$0"

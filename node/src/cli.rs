@@ -87,8 +87,14 @@ use self::{
     output::{CliFailure, Printer},
 };
 
-/// Runs the command line and returns the exit code.
+/// Runs the program and returns the exit code. The tests' copy of the program has no other `main`, so all set-up of the
+/// process belongs here.
 pub fn main() -> ExitCode {
+    memory::configure_allocator();
+    p2p_node_platform::process::run_main(run_command_line)
+}
+
+fn run_command_line() -> ExitCode {
     panic::install();
     let mut args = p2p_node_platform::shell::arguments();
     let is_double_clicked = args.len() == 1 && p2p_node_platform::desktop::is_double_clicked();

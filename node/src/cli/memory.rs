@@ -2,8 +2,20 @@
 
 use std::{
     cell::Cell,
+    ffi::c_long,
     time::{Duration, Instant},
 };
+
+use libmimalloc_sys::{mi_option_page_full_retain, mi_option_page_reclaim_on_free, mi_option_purge_delay, mi_option_t};
+
+const ALLOCATOR_OPTIONS: [(mi_option_t, c_long); 3] = [
+    // A delay of 100 ms saves 20 to 50 MiB after a 1 GiB file, at the same speed. At 10 ms, page faults cost speed.
+    (mi_option_purge_delay, 100),
+    // Most blocks are freed by a different thread from the one that allocated them. These two options let any thread
+    // reuse their pages, which saves 15 MiB in a first sync.
+    (mi_option_page_reclaim_on_free, -1),
+    (mi_option_page_full_retain, 0),
+];
 
 /// Minimum time between two releases on one thread, so that a busy daemon does not keep paying for page faults.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -23,6 +35,17 @@ pub(super) fn use_one_system_heap() {
     #[allow(unsafe_code)]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Sets mimalloc's options. Call this before any thread is started.
+pub(super) fn configure_allocator() {
+    for (option, value) in ALLOCATOR_OPTIONS {
+        // SAFETY: the call only stores an integer in the allocator's options.
+        #[allow(unsafe_code)]
+        unsafe {
+            libmimalloc_sys::mi_option_set(option, value);
+        }
     }
 }
 

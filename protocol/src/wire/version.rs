@@ -2,7 +2,7 @@
 
 /// The protocol number. Two machines, or a command and its daemon, work together only if their numbers are equal. It is
 /// raised when a message changes its meaning.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL: u32 = 3;
 
 /// Returns the protocol name `/p2p-node/<network>/<protocol>/<number>`.
 pub fn protocol_name(network: &str, protocol: &str) -> String {
@@ -20,10 +20,10 @@ mod tests {
 
     #[test]
     fn only_a_name_of_the_same_network_and_protocol_has_a_number() {
-        assert_eq!(protocol_name("home", "id"), "/p2p-node/home/id/2");
+        assert_eq!(protocol_name("home", "id"), "/p2p-node/home/id/3");
         for (name, number) in [
             ("/p2p-node/home/id/1", Some(1)),
-            ("/p2p-node/home/id/2", Some(PROTOCOL)),
+            ("/p2p-node/home/id/3", Some(PROTOCOL)),
             ("/p2p-node/home/id/300", Some(300)),
             ("/p2p-node/home/id/", None),
             ("/p2p-node/home/id/2/x", None),

@@ -5,10 +5,11 @@
 
 use std::process::ExitCode;
 
+use p2p_node_allocator::DaemonAllocator;
 use p2p_tests::allocations::CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator::new(mimalloc::MiMalloc);
+static ALLOCATOR: CountingAllocator<DaemonAllocator> = CountingAllocator::new(DaemonAllocator);
 
 fn main() -> ExitCode {
     let code = p2p_node::cli::main();

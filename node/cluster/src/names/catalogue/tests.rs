@@ -27,7 +27,7 @@ use crate::{
     names::{catalogue_sync, catalogue_sync::CatalogueSyncService},
 };
 
-const TOPIC: &str = "/p2p-node/test/catalogue/2";
+const TOPIC: &str = "/p2p-node/test/catalogue/3";
 /// A timeout that no test reaches, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 

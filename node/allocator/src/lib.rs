@@ -4,6 +4,9 @@
 //!   it, which makes it resident. For example, sled's page table is 6 MiB, of which only a few pages are used.
 //! - With glibc, medium-sized blocks come from `malloc`. mimalloc keeps them in pages of 128 KiB, each of which stays
 //!   resident for a single live block, whereas `malloc_trim` releases every free 4 KiB.
+//!
+//! It is a crate of its own so that the program under test can use it, while programs that embed the library do not link
+//! it.
 
 #![allow(unsafe_code)]
 
@@ -25,6 +28,9 @@ fn is_system_block(bytes: usize) -> bool {
     cfg!(all(small_allocator_pages, target_env = "gnu")) && (2049..=16 << 10).contains(&bytes)
 }
 
+/// The allocator. With large short-lived buffers, it matters as much as the cipher. mimalloc's `no_thp` feature is on,
+/// because huge pages cost an idle daemon 50 MiB and gained no speed.
+#[derive(Debug)]
 pub struct DaemonAllocator;
 
 // SAFETY: a block's size decides which allocator it belongs to, and callers pass the same size to every call on that
@@ -85,6 +91,9 @@ fn release_zeros(_: &mut [u8]) {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: DaemonAllocator = DaemonAllocator;
 
     #[test]
     fn a_block_keeps_its_bytes_when_it_moves_between_the_allocators() {
