@@ -146,6 +146,8 @@ impl From<FsError> for Error {
             FsError::RestoreIntoFolder { reference, folder, machine, .. } => {
                 Self::refused(message).hint(get_into_folder(&reference, folder.as_deref(), &machine))
             }
+            FsError::ErasesMoved { current, .. } => Self::refused(message)
+                .hint(format!("to erase it under all its names, run `{}`", command("erase {}", &[&current]))),
             FsError::ErasesWhole(name) => {
                 Self::usage(message).hint(format!("`{}` deletes all of it", command("rm --now {}", &[&name])))
             }
@@ -208,7 +210,9 @@ impl From<FsError> for Error {
             }
             FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists the current conflicts"),
             FsError::NoConflictSide { .. } => Self::not_found(message).hint("pass one of these to --keep"),
-            FsError::SeveralConflictSides { .. } => Self::usage(message).hint("specify the path of the one to keep"),
+            FsError::SeveralConflictSides { .. } => Self::usage(message).hint(
+                "to keep a copy, specify its path; to keep the file itself, delete the copies with `p2p-node rm`",
+            ),
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
             FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("use the name without a version"),
@@ -493,13 +497,13 @@ impl From<NodeError> for Error {
                 "to move the content into a private network, whose machines can then read it, run `{}` (`network \
                  create` has that option too); to leave it where it is, use a different --data-dir for the other \
                  network",
-                command("--data-dir {} network join CODE --keep-content", &[&path.to_string_lossy()])
+                command("--data-dir={} network join CODE --keep-content", &[&path.to_string_lossy()])
             )),
             NodeError::UnknownNetwork { path, .. } => Self::failed(message).hint(format!(
                 "run `{}` with a join code of that network, or with its recovery code (for an open network, start \
                  with --network NAME); if you have neither, `network create --keep-content` moves the files into a \
                  new network",
-                command("--data-dir {} network join CODE", &[&path.to_string_lossy()])
+                command("--data-dir={} network join CODE", &[&path.to_string_lossy()])
             )),
             NodeError::SealedName(_) => Self::refused(message).hint(
                 "nothing was changed: run `p2p-node network join CODE` with its join code or recovery code, or use \

@@ -89,6 +89,8 @@ pub enum FsError {
     ForgetsOneVersion(String),
     #[error("{0} is a whole stored folder or file, and only a path inside a folder can be erased")]
     ErasesWhole(String),
+    #[error("{former} was moved to {current}, and its earlier versions are the history of that path")]
+    ErasesMoved { former: String, current: String },
     #[error("no machine has asked to erase anything from {0}")]
     NothingToConfirm(String),
     #[error("{0} cannot be renamed while a file is being erased from its versions")]

@@ -87,7 +87,7 @@ pub async fn erase(world: &mut World, step: &Step) -> Verdict {
     let _may_be_refused = world.machines.client(away).command::<MkdirRequest>(request).await;
     let reference = format!("{folder}/{path}");
     let Ok(plan) = client.library.preview_erase(&p2p_node::vfs::EraseTarget::Path(reference.clone())).await else {
-        // Another writer has a claim on the folder, and still supplies the file.
+        // Another writer has a claim on the folder, and still supplies the file, or the file was only moved.
         return Ok(());
     };
     let mut erased = world.at_pace(step, client.erase(&reference)).await;
@@ -108,7 +108,11 @@ pub async fn erase(world: &mut World, step: &Step) -> Verdict {
     require!(NO_STORE_HAS_IT, waits.is_empty(), "erasing {path} still waits for {waits:?}");
 
     let after = restorable(&client, &folder).await?;
-    require!(NO_STORE_HAS_IT, after.keys().all(|(other, _)| other != *path), "{path} is in {after:?}");
+    // A file that was moved away from the path keeps its versions there, and the plan names it. `services erase::`
+    // checks which versions those are.
+    let is_gone = after.keys().all(|(other, _)| other != *path);
+    let names_others = !plan.related.is_empty() || !plan.same_content.is_empty();
+    require!(NO_STORE_HAS_IT, is_gone || names_others, "{path} is in {after:?}");
     let announced = Vec::from_iter(plan.paths.iter().filter_map(|shown| Some(shown.split_once('/')?.1)));
     let mut freed = BTreeSet::new();
     for file @ (other, content) in before.keys().filter(|file| !after.contains_key(file)) {

@@ -617,6 +617,56 @@ async fn a_current_file_at_a_former_path_is_named_and_stays() {
     home.wait_for_file("docs/passport", SECRET).await;
 }
 
+/// Each step makes one version. Only the files with the content `secret` belong to the erased entry.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_was_moved_away_from_the_erased_path_keeps_its_history() {
+    const DRAFTS: &str = "put w/a draft | put w/a final";
+    for (steps, erased) in [
+        (format!("{DRAFTS} | mv w/a w/b | put w/a secret"), "w/a"),
+        (format!("{DRAFTS} | mv w/a w/b; put w/a secret"), "w/a"),
+        (format!("{DRAFTS} | mv w/a b | put b edited | mv b c | put w/a secret | rm w/a"), "w/a"),
+        (format!("put w/a secret | rm w/a | {DRAFTS} | mv w/a b"), "w/a"),
+        (format!("put x older | mv x w/a | {DRAFTS} | mv w/a b | put x secret | mv x w/a"), "w/a"),
+        (format!("{DRAFTS} | mv w old | put w/a secret"), "w/a"),
+        (format!("{DRAFTS} | mv w old | put w/c secret"), "w"),
+        (format!("put w/c secret; put w/d/e secret | {DRAFTS} | mv w/a b"), "w"),
+        // These files do not live on, or are the erased file itself.
+        ("put w/a secret | mv w/a b | rm b | put w/a secret2".to_owned(), "w/a"),
+        ("put w/a secret | mv w/a b | put b secret2 | mv b w/a".to_owned(), "w/a"),
+        ("put w/a secret | put w/a saved | mv w/a w/a.bak; put w/a secret2".to_owned(), "w/a"),
+    ] {
+        let mut home = household(1).await;
+        home.sh(NAS, "put text 1; put w/other secret0");
+        for step in steps.split('|') {
+            home.sh(NAS, step);
+            run(&mut home, NAS, "add ~/docs --name docs").await;
+        }
+        let mut expected = home.versions(NAS, "docs").await;
+        for tree in expected.values_mut() {
+            tree.retain(|path, content| match content.trim() {
+                "secret0" => erased != "w" || path != "w/other" || steps.contains("mv w old"),
+                "saved" => path != erased,
+                _ => !content.starts_with("secret") || steps.contains("rm b") && path == "b",
+            });
+        }
+
+        home.on(NAS).erase(&format!("docs/{erased}")).await.expect(&steps);
+        home.wait_until_erased(&[]).await;
+        let mut found = home.versions(NAS, "docs").await;
+        found.retain(|version, _| expected.contains_key(version));
+        assert_eq!(found, expected, "{steps}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_former_path_of_a_current_file_is_refused() {
+    let mut home = with_secret(2).await;
+    run(&mut home, NAS, "mv docs/passport docs/id").await;
+    let failure = try_run(&mut home, NAS, "erase docs/passport").await.expect_err("it would erase the history of id");
+    assert!(failure.message.contains("was moved to docs/id"), "{failure:?}");
+    assert_eq!(home.on(NAS).cat("docs@2/passport").await.unwrap(), SECRET);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_folder_that_an_offline_machine_has_renamed_is_covered() {
     let mut home = with_secret(3).await;

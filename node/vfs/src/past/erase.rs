@@ -15,6 +15,7 @@ mod request;
 mod revise;
 mod scope;
 mod survey;
+mod survivors;
 mod trace;
 
 pub(crate) use self::job::ErasureJobs;

@@ -15,7 +15,6 @@ use super::{
     job::Agreement,
     request::{ErasureRequest, PathErasure, RequestedFolder, encode},
     scope::CoveredVersion,
-    trace::TracedPath,
 };
 use crate::{
     CopyWait, FsError, Past, Receipt, Result,
@@ -54,6 +53,8 @@ pub struct ErasePlan {
     pub is_current: bool,
     /// The other files that have the same content.
     pub survey: ContentSurvey,
+    /// References to the current entries that once had one of the paths, and keep their versions from that time.
+    pub survivors: BTreeSet<String>,
     /// This machine's pins that keep the content.
     pub pins: Vec<Publication>,
     /// The machines that have left the network, from whose disks nothing is erased.
@@ -115,12 +116,22 @@ impl Past<'_> {
             EraseTarget::Requested { .. } if open.is_empty() => Err(FsError::NothingToConfirm(name)),
             EraseTarget::Requested { .. } => self.describe_plan(line, path, open).await,
             EraseTarget::Path(_) => {
-                let traced = self.trace(&line, &path).await?;
-                let new = self.draft_erasure(&line, &traced).await;
+                let trace = self.trace(&line, &path).await?;
+                let new = self.draft_erasure(&line, trace.erased_paths()).await;
                 let erasures = if self.is_repeated(&line, &new, &open).await? { open } else { vec![new] };
                 let mut plan = self.describe_plan(line, path, erasures).await?;
-                let doubtful = traced.iter().filter(|former| former.is_in_doubt);
+                let successor =
+                    trace.survivors.iter().filter(|of| of.former == plan.path).max_by_key(|of| of.versions.end);
+                if let Some(successor) = successor.filter(|_| plan.paths.is_empty() && plan.begun_by.is_none()) {
+                    let current = join_path(&name, &successor.current);
+                    return Err(FsError::ErasesMoved { former: join_path(&name, &plan.path), current });
+                }
+                let doubtful = trace.paths.iter().filter(|former| former.is_in_doubt);
                 plan.survey.related.extend(doubtful.map(|former| join_path(&name, &former.path)));
+                // A file that was copied and then edited looks like one that was moved and then replaced.
+                plan.survivors = trace.survivors.iter().map(|of| join_path(&name, &of.current)).collect();
+                let unnamed = plan.survivors.iter().filter(|path| !plan.survey.twins.contains(path));
+                plan.survey.related.extend(Vec::from_iter(unnamed.cloned()));
                 plan.survey.related.extend(self.spared_in_mixed(&plan.erasures[0]).await);
                 Ok(plan)
             }
@@ -168,14 +179,9 @@ impl Past<'_> {
         Ok((line.ok_or(FsError::Changed(name))?, path))
     }
 
-    /// Returns an unpublished erasure of the `traced` paths that covers every version of `line`.
-    async fn draft_erasure(&self, line: &Timeline, traced: &[TracedPath]) -> PathErasure {
+    /// Returns an unpublished erasure of `paths` that covers every version of `line`.
+    async fn draft_erasure(&self, line: &Timeline, paths: ErasedPaths) -> PathErasure {
         let catalogue = &self.fs.deps.catalogue;
-        let mut paths = ErasedPaths::new();
-        for TracedPath { path, versions, marks, .. } in traced {
-            paths.insert(path, versions.clone(), marks);
-        }
-
         let mut former = Vec::new();
         for old in self.fs.trashed().await.iter().filter(|old| *old != line) {
             let is_renamed = self.fs.last_of_renames(old).await.is_some_and(|last| last == *line);
@@ -292,6 +298,7 @@ impl Past<'_> {
             versions: numbers.len() as u64,
             is_current,
             survey: self.survey(line.current(), &tainted).await?,
+            survivors: BTreeSet::new(),
             pins,
             departed: self.listed_machines().into_iter().filter(|machine| catalogue.has_departed(machine)).collect(),
             begun_by: (!is_new).then_some(erasures[0].listing.publisher),

@@ -47,6 +47,11 @@ pub(super) fn uncopied_name(name: &str) -> Option<String> {
     (original != name).then_some(original)
 }
 
+/// No entry can have these names. As children of a path, they hold its spans with another meaning: the versions in
+/// which the path itself is spared, and those in which each entry inside it is erased unless that entry is spared.
+const SPARED: &str = "/";
+const EACH_ENTRY: &str = "";
+
 /// When a path belonged to the erased file. At other times, another file may have had it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PathSpan {
@@ -105,6 +110,28 @@ impl ErasedPaths {
         self.spans.entry(hash).or_default().push(PathSpan { versions, marks });
     }
 
+    /// Keeps `path` in these `versions`, although its first `erased` components are an erased path.
+    pub(super) fn spare(&mut self, path: &[String], erased: usize, versions: &Range<u64>) {
+        let mut hash = Self::TOP;
+        for (depth, name) in (1..).zip(path) {
+            self.parents.insert(hash);
+            hash = self.child(hash, name);
+            if depth >= erased {
+                self.add_once(self.child(hash, SPARED), versions);
+                if depth < path.len() {
+                    self.add_once(self.child(hash, EACH_ENTRY), versions);
+                }
+            }
+        }
+    }
+
+    fn add_once(&mut self, key: SaltedHash, versions: &Range<u64>) {
+        let spans = self.spans.entry(key).or_default();
+        if spans.iter().all(|span| span.versions != *versions) {
+            spans.push(PathSpan { versions: versions.clone(), marks: Vec::new() });
+        }
+    }
+
     /// Returns whether `path` is the one that the user has named.
     pub(super) fn is_named(&self, path: &[String]) -> bool {
         let hash = path.iter().fold(Self::TOP, |parent, name| self.child(parent, name));
@@ -143,10 +170,14 @@ impl ErasedPaths {
         self.parents.contains(&directory)
     }
 
-    /// Yields the spans of an entry's own path and, if it is a conflict copy, of the file that it is a copy of.
-    fn spans_of(&self, parent: SaltedHash, name: &str) -> impl Iterator<Item = &PathSpan> {
+    /// Yields the hash of an entry's own path and, if it is a conflict copy, of the file that it is a copy of.
+    fn hashes_of(&self, parent: SaltedHash, name: &str) -> impl Iterator<Item = SaltedHash> {
         let names = std::iter::successors(Some(name.to_owned()), |name| uncopied_name(name));
-        names.filter_map(move |name| self.spans.get(&self.child(parent, &name))).flatten()
+        names.map(move |name| self.child(parent, &name))
+    }
+
+    fn spans_of(&self, parent: SaltedHash, name: &str) -> impl Iterator<Item = &PathSpan> {
+        self.hashes_of(parent, name).filter_map(|hash| self.spans.get(&hash)).flatten()
     }
 
     /// Returns the ranges of versions from which `path`, or a directory above it, is known to be erased.
@@ -162,13 +193,18 @@ impl ErasedPaths {
 
     /// Returns whether the entry `name` of `parent`, or something below it, is erased from any version.
     pub(super) fn may_affect(&self, parent: SaltedHash, name: &str) -> bool {
-        self.has_below(self.child(parent, name)) || self.spans_of(parent, name).next().is_some()
+        self.has_below(self.child(parent, name))
+            || self.spans_of(parent, name).chain(self.spans_of(parent, EACH_ENTRY)).next().is_some()
     }
 
     /// Returns whether the entry `name` of `parent` is erased from the version with this `number`.
     pub fn erases(&self, parent: SaltedHash, name: &str, number: u64, mark: EntryMark) -> bool {
-        let mut spans = self.spans_of(parent, name);
-        spans.any(|span| span.versions.contains(&number) || span.marks.contains(&self.of_mark(mark)))
+        if self.spans_of(parent, name).any(|span| span.marks.contains(&self.of_mark(mark))) {
+            return true;
+        }
+        let has_number = |span: &PathSpan| span.versions.contains(&number);
+        self.spans_of(parent, name).chain(self.spans_of(parent, EACH_ENTRY)).any(has_number)
+            && !self.hashes_of(parent, name).any(|hash| self.spans_of(hash, SPARED).any(has_number))
     }
 
     /// Returns a value that is equal for two version numbers only if the same paths are erased from both.

@@ -29,13 +29,13 @@ use crate::{
 const MAX_EXAMINED: usize = 100_000;
 
 /// An upper bound on what a root adds to the bytes of a file of one chunk, for its framing, mode, time and encryption.
-const MAX_ROOT_OVERHEAD: u64 = 256;
+pub(super) const MAX_ROOT_OVERHEAD: u64 = 256;
 
 /// Maximum number of erased files of one size with which a file under another key is compared.
 const MAX_COMPARED: usize = 8;
 
 /// Maximum number of erased contents that backups are searched for. Each lengthens the request by 16 bytes.
-const MAX_MARKED: usize = 16;
+pub(super) const MAX_MARKED: usize = 16;
 
 /// What else has the content of the erased files.
 #[derive(Clone, Default, Debug)]

@@ -16,7 +16,7 @@ use p2p_protocol::{
     dag::{ChildLink, PathChange},
 };
 
-use super::{EntryMark, ErasedPaths};
+use super::{EntryMark, ErasedPaths, survey::MAX_MARKED, survivors::SurvivingEntry};
 use crate::{
     Past, Result, View,
     past::moves::{CONCURRENT_READS, MoveKey, MoveKeys},
@@ -48,6 +48,31 @@ impl TracedPath {
 
     fn is_former(&self) -> bool {
         self.versions != ErasedPaths::ALWAYS
+    }
+}
+
+/// Where an erased entry has been.
+#[derive(Debug)]
+pub(super) struct ErasureTrace {
+    /// The path that the user has named comes first.
+    pub(super) paths: Vec<TracedPath>,
+    /// The other entries that have been at or below those paths.
+    pub(super) survivors: Vec<SurvivingEntry>,
+}
+
+impl ErasureTrace {
+    pub(super) fn erased_paths(&self) -> ErasedPaths {
+        let mut erased = ErasedPaths::new();
+        for TracedPath { path, versions, marks, .. } in &self.paths {
+            erased.insert(path, versions.clone(), marks);
+            for survivor in self.survivors.iter().filter(|survivor| survivor.former.starts_with(path)) {
+                let both = survivor.versions.start.max(versions.start)..survivor.versions.end.min(versions.end);
+                if !both.is_empty() {
+                    erased.spare(&survivor.former, path.len(), &both);
+                }
+            }
+        }
+        erased
     }
 }
 
@@ -84,7 +109,7 @@ pub(super) async fn entries_below(
 impl Past<'_> {
     /// Returns `path`, the logs that it has had if it is a database, and its former paths in the versions and
     /// snapshots of `line`.
-    pub(super) async fn trace(&self, line: &Timeline, path: &[String]) -> Result<Vec<TracedPath>> {
+    pub(super) async fn trace(&self, line: &Timeline, path: &[String]) -> Result<ErasureTrace> {
         let (periodic, deletions) = self.fs.deps.catalogue.snapshots_by_purpose(line);
         let mut versions = [line.versions(), &periodic, &deletions].concat();
         versions.retain(Publication::is_content);
@@ -92,17 +117,64 @@ impl Past<'_> {
         versions.dedup_by_key(|version| (version.version, version.root));
 
         let mut traced = vec![TracedPath::always(path.to_vec())];
-        let mut newer: Option<View> = None;
+        let mut chain = Vec::new();
         for version in &versions {
             let view = self.fs.view_of(version)?;
-            match self.trace_step(newer.as_ref(), &view, &mut traced).await {
-                Ok(true) => newer = Some(view),
+            match self.trace_step(chain.last(), &view, &mut traced).await {
+                Ok(true) => chain.push(view),
                 Ok(false) => {}
                 Err(why) if self.fs.is_lost(&why) => {}
                 Err(why) => return Err(why),
             }
         }
-        Ok(traced)
+
+        chain.reverse();
+        let survivors = self.survivors(&chain, &traced).await?;
+        // The walk has also followed the survivors back to their former paths.
+        traced.retain(|known| {
+            let is_its = |survivor: &SurvivingEntry| {
+                known.path.starts_with(&survivor.former) && survivor.versions.contains(&known.versions.start)
+            };
+            !known.is_former() || !survivors.iter().any(is_its)
+        });
+        traced[0].marks = self.marks_beside_survivors(&chain, path, &survivors).await?;
+        Ok(ErasureTrace { paths: traced, survivors })
+    }
+
+    /// Returns the marks of the erased contents of `path`, if survivors have had that path too. A spared number may
+    /// belong to a version with such a content, on another branch or under a former name of the folder.
+    async fn marks_beside_survivors(
+        &self,
+        chain: &[View],
+        path: &[String],
+        survivors: &[SurvivingEntry],
+    ) -> Result<Vec<EntryMark>> {
+        let spared = Vec::from_iter(survivors.iter().filter(|of| of.former == path).map(|of| &of.versions));
+        if spared.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_spared = |view: &&View| spared.iter().any(|versions| versions.contains(&view.tree().head.version));
+        let (others, own): (Vec<_>, Vec<_>) = chain.iter().rev().partition(is_spared);
+        let mut seen = HashSet::new();
+        for view in others {
+            seen.extend(view.link(path).await?.map(|link| link.cid));
+        }
+        let mut roots = Vec::new();
+        let mut starts = Vec::new();
+        for view in own {
+            let Some(link) = view.link(path).await?.filter(|link| seen.insert(link.cid)) else { continue };
+            roots.push(EntryMark::Root(link.cid));
+            // The root alone identifies a content that cannot be read.
+            if roots.len() <= MAX_MARKED
+                && let Ok(Some(file)) = view.lookup(path).await
+                && file.kind != ContentKind::Directory
+            {
+                starts.extend(
+                    self.fs.nodes(view.tree()).marks_of(link.cid, file.content.size).await.into_iter().flatten(),
+                );
+            }
+        }
+        Ok([roots, starts].concat())
     }
 
     /// Extends `traced` from the version `newer` to `older`. Returns `false` if `older` is on another branch.
