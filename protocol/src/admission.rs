@@ -22,6 +22,8 @@ pub use self::{
     rotation::{InvalidRotation, MAX_ROTATIONS, MAX_ROTATIONS_BYTES},
 };
 
+/// What each kind of code begins with, before the separator `1`.
+pub const CODE_PREFIXES: [&str; 4] = [code::PREFIX, friend::FRIEND_PREFIX, friend::RELAY_PREFIX, recovery::PREFIX];
 /// Length of a private network's secret in bytes.
 pub const SECRET_BYTES: usize = 16;
 /// First character of a private network's id. The name of an open network cannot contain this character.

@@ -48,6 +48,10 @@ pub enum BackupError {
     /// One file cannot be read, although the target still serves other files.
     #[error("Cannot read the file {file} from {target}: {why}")]
     BadFile { target: String, file: String, why: String },
+    /// This machine lacks the right to read one file, which says nothing about the file's content. `owner` is the id of
+    /// the user who owns a local file.
+    #[error("The file {file} of {target} may not be read: {why}")]
+    Forbidden { target: String, file: String, why: String, owner: Option<u32> },
     #[error("The certificate of {target} is not trusted: {why}")]
     Untrusted { target: String, why: String },
     #[error("{target} redirects to {place}")]

@@ -210,6 +210,15 @@ pub fn is_media_error(why: &io::Error) -> bool {
     is_one_of(why, &[Errno::IO])
 }
 
+/// Returns whether the file system has found its own records of a file to be invalid.
+pub fn is_corrupt(why: &io::Error) -> bool {
+    #[cfg(target_os = "linux")]
+    if is_one_of(why, &[Errno::UCLEAN]) {
+        return true;
+    }
+    is_one_of(why, &[Errno::BADMSG])
+}
+
 /// Returns whether the disk or its server is gone.
 pub fn is_disconnected(why: &io::Error) -> bool {
     is_one_of(why, &[Errno::NXIO, Errno::NODEV, Errno::NOTCONN, Errno::SHUTDOWN])

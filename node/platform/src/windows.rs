@@ -219,6 +219,11 @@ pub fn is_media_error(why: &io::Error) -> bool {
         || is_one_of(why, &[ERROR_DEVICE_HARDWARE_ERROR, ERROR_DATA_CHECKSUM_ERROR, ERROR_FILE_CORRUPT])
 }
 
+/// Returns whether the file system has found its own records of a file to be invalid.
+pub fn is_corrupt(why: &io::Error) -> bool {
+    is_one_of(why, &[ERROR_FILE_CORRUPT])
+}
+
 /// Returns whether the disk or its server is gone.
 pub fn is_disconnected(why: &io::Error) -> bool {
     is_one_of(why, &[ERROR_NOT_READY, ERROR_DEV_NOT_EXIST, ERROR_NO_SUCH_DEVICE, ERROR_DEVICE_NOT_CONNECTED])

@@ -16,7 +16,7 @@ pub const MAX_CODE_CHARS: usize = 79;
 /// The longest name of a private network, in bytes.
 pub const MAX_NAME_BYTES: usize = 16;
 /// The prefix of every join code, which precedes the Bech32 separator `1`.
-const PREFIX: &str = "p2p";
+pub(super) const PREFIX: &str = "p2p";
 /// Format version of a code with the network's first secret.
 const VERSION: u8 = 1;
 /// Format version of a code with a rotated secret, which must also carry the network id.

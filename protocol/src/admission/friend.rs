@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{peer_id::public_key_of, take_array};
 
-const FRIEND_PREFIX: &str = "friend";
-const RELAY_PREFIX: &str = "relay";
+pub(super) const FRIEND_PREFIX: &str = "friend";
+pub(super) const RELAY_PREFIX: &str = "relay";
 const VERSION: u8 = 1;
 /// Maximum number of endpoints in a code, which keeps it within 300 characters.
 const MAX_ENDPOINTS: usize = 6;

@@ -13,7 +13,7 @@ use super::{
 
 /// Length of a recovery code's seed in bytes.
 pub const RECOVERY_BYTES: usize = 16;
-const PREFIX: &str = "recover";
+pub(super) const PREFIX: &str = "recover";
 const VERSION: u8 = 1;
 
 const KEY_CONTEXT: &str = "p2p-node 2026 recovery key";

@@ -129,6 +129,7 @@ impl RepositorySession {
             Err(
                 BackupError::Full { .. }
                 | BackupError::Refused { .. }
+                | BackupError::Forbidden { .. }
                 | BackupError::CodeRefused { .. }
                 | BackupError::Unreachable { .. },
             ) => Ok(None),

@@ -163,6 +163,12 @@ fn list_into(folder: &Path, has_subfolders: bool, files: &mut Vec<(Id, u32)>) ->
     Ok(())
 }
 
+/// Returns whether a failed read shows that the file itself is bad. A lack of memory or descriptors, a timeout or
+/// another program's lock does not, and a file that counts as damaged may be deleted.
+fn is_damage(why: &io::Error) -> bool {
+    platform::is_media_error(why) || platform::is_corrupt(why) || why.kind() == ErrorKind::IsADirectory
+}
+
 fn read_range(path: &Path, range: Range<u32>) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(range.start.into()))?;
@@ -215,9 +221,14 @@ impl RepositoryStorage for DirectoryStorage {
         };
         match read {
             Err(why) if why.kind() == ErrorKind::NotFound && file.part == RepositoryPart::Config => Ok(None),
-            Err(why)
-                if why.kind() != ErrorKind::NotFound && probe(self, file, |it| fs::read(self.path(it)).is_ok()) =>
-            {
+            Err(why) if why.kind() == ErrorKind::PermissionDenied => {
+                // The directory above it may be the one that is closed.
+                let status = path.ancestors().find_map(|path| platform::status(path).ok());
+                let owner = status.filter(|_| cfg!(unix)).map(|status| status.owner.0);
+                let target = self.top.display().to_string();
+                Err(BackupError::Forbidden { target, file: file.to_string(), why: reason(&why), owner })
+            }
+            Err(why) if is_damage(&why) && probe(self, file, |it| fs::read(self.path(it)).is_ok()) => {
                 let target = self.top.display().to_string();
                 Err(BackupError::BadFile { target, file: file.to_string(), why: reason(&why) })
             }

@@ -79,9 +79,10 @@ impl RestStorage {
                 Ok(None) if self.delivers_beside(file) => {}
                 Ok(None) if file.part == RepositoryPart::Config && self.list(RepositoryPart::Keys)?.is_empty() => break,
                 Ok(None) => return Err(self.unexpected("it has stopped serving its files")),
-                Err(BackupError::Unreachable { target, why } | BackupError::Refused { target, why })
-                    if self.delivers_beside(file) =>
-                {
+                Err(BackupError::Refused { target, why }) if self.delivers_beside(file) => {
+                    return Err(BackupError::Forbidden { target, file: file.to_string(), why, owner: None });
+                }
+                Err(BackupError::Unreachable { target, why }) if self.delivers_beside(file) => {
                     return Err(BackupError::BadFile { target, file: file.to_string(), why });
                 }
                 answer => return answer,

@@ -6,7 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_protocol::admission::{FriendCode, FriendshipSecret, JoinCode, RecoveryCode};
+use p2p_node_platform::shell::typed_path;
+use p2p_protocol::admission::{CODE_PREFIXES, FriendCode, FriendshipSecret, JoinCode, RecoveryCode};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use url::Url;
@@ -42,8 +43,7 @@ impl BackupTarget {
     /// # Errors
     /// Fails for an invalid URL, and for a location scheme that needs rclone. The error does not repeat the input.
     pub fn parse(typed: &str, directory: &Path) -> Result<(Self, Option<FriendCode>)> {
-        let has_long_word = typed.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word.len() >= MIN_CODE_CHARS);
-        let may_be_code = has_long_word && !typed.contains(['/', '\\', ':']) && !directory.join(typed).exists();
+        let may_be_code = resembles_code(typed) && !directory.join(typed).exists();
         let is_other_code = JoinCode::parse(typed).is_ok()
             || FriendshipSecret::parse(typed).is_ok()
             || RecoveryCode::parse(typed).is_ok();
@@ -53,6 +53,7 @@ impl BackupTarget {
                 Ok((Self::Friend(id), Some(code)))
             }
             _ if is_other_code => Err(BackupError::BadCode("it is a join, recovery or relay code".to_owned())),
+            _ if typed.trim() == "-" => Err(BackupError::BadCode("it is not read from standard input".to_owned())),
             Err(why) if may_be_code => Err(BackupError::BadCode(why.to_string())),
             Err(_) => Ok((Self::parse_location(typed, directory)?, None)),
         }
@@ -60,6 +61,7 @@ impl BackupTarget {
 
     fn parse_location(typed: &str, directory: &Path) -> Result<Self> {
         let invalid = |why: &str| Err(BackupError::BadTarget(why.to_owned()));
+        let in_directory = |path| Self::Directory(directory.join(typed_path(path)).components().collect());
         let typed = typed.trim();
         let (scheme, rest) = typed.split_once(':').unwrap_or_default();
         match &*scheme.to_ascii_lowercase() {
@@ -69,13 +71,13 @@ impl BackupTarget {
             "rclone" if rest.is_empty() => invalid("a remote must follow rclone:"),
             "rclone" => Ok(Self::Rclone(rest.to_owned())),
             "friend" => Ok(Self::Friend(rest.to_owned())),
-            "local" => Ok(Self::Directory(directory.join(rest).components().collect())),
+            "local" => Ok(in_directory(rest)),
             other if OTHER_SCHEMES.contains(&other) => invalid("use rclone:REMOTE:PATH for this kind of storage"),
             // A single letter before the colon is a Windows drive, not a scheme.
             other if other.len() > 1 && !other.contains(['/', '\\']) => {
                 invalid("use rest:URL or rclone:REMOTE:PATH, or put ./ before a directory that contains a colon")
             }
-            _ => Ok(Self::Directory(directory.join(typed).components().collect())),
+            _ => Ok(in_directory(typed)),
         }
     }
 
@@ -136,6 +138,16 @@ impl BackupTarget {
         }
         text.chars().take(300).collect()
     }
+}
+
+/// Returns whether `typed` is more likely a damaged code than a relative directory: it has a very long word, or begins
+/// like a code, however it was grouped or quoted.
+fn resembles_code(typed: &str) -> bool {
+    let words = || typed.split(|c: char| !c.is_ascii_alphanumeric());
+    let joined = String::from_iter(words()).to_ascii_lowercase();
+    let begins_like_code = |prefix: &&str| joined.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('1'));
+    let is_code_like = words().any(|word| word.len() >= MIN_CODE_CHARS) || CODE_PREFIXES.iter().any(begins_like_code);
+    is_code_like && !typed.contains(['/', '\\', ':'])
 }
 
 fn parse_address(text: &str) -> Result<BackupTarget> {
@@ -236,6 +248,7 @@ mod tests {
             (" usb/backup/ ", "/home/me/usb/backup"),
             ("local:/media/a:b", "/media/a:b"),
             ("./a:b", "/home/me/a:b"),
+            ("./friend1", "/home/me/friend1"),
             ("friendly", "/home/me/friendly"),
             ("friend:0123", "friend:0123"),
             ("rest:https://ann:hunter2@example.org:8000/repo", "rest:https://example.org:8000/repo/"),
@@ -248,6 +261,9 @@ mod tests {
         }
         for start in ["friend1", "freind1", "riend1", ""] {
             assert!(parse(&format!("{start}{}", "q".repeat(120))).is_err(), "a damaged code is no directory");
+        }
+        for typed in ["-", "frie nd1q qqqq qqqq", "friend1q\u{2013}qqqqqqqq", "\"Friend1qqq", "p2p1 qyzs", "relay1q"] {
+            assert!(matches!(parse(typed), Err(BackupError::BadCode(_))), "{typed}");
         }
         assert!(parse("recover1 qyzs 2pg9 q5zs 2pg9 q5zs 2pg9 q5zs a3c920").is_err());
         for typed in ["", "s3:hunter2", "nas:backup", "rest:nas", "rest:http://ann:123/hunter2@nas/", "rclone:"] {

@@ -3,7 +3,7 @@
 use p2p_node_backup::BackupError;
 use p2p_node_platform::shell::command;
 
-use crate::{error::Error, report::rfc3339};
+use crate::{accounts::user_name, error::Error, report::rfc3339};
 
 /// Converts `why` into a user-facing error, with a hint on what to run on the machine that writes the backup `name`.
 pub(super) fn advise(why: BackupError, name: &str) -> Error {
@@ -16,7 +16,7 @@ pub(super) fn advise(why: BackupError, name: &str) -> Error {
             format!("run `{prune}` to discard the damaged data and keep the rest, then `{verify}`")
         }
         BackupError::PasswordChanged(_) => {
-            format!("set the new password with `{}`", command("backup add {} TARGET --password-file FILE", &[name]))
+            format!("set the new password with `{}`", command("backup add {} TARGET --password-file=FILE", &[name]))
         }
         _ => return why.into(),
     };
@@ -73,6 +73,11 @@ impl From<BackupError> for Error {
                 "check that the daemon's user may write there; the packaged service needs \
                  ReadWritePaths= outside /media and /mnt",
             ),
+            BackupError::Forbidden { owner: Some(owner), target, .. } => {
+                Self::refused(format!("{message}; it belongs to {}", user_name(owner)))
+                    .hint(format!("give the daemon's user access to all of {target}, for example with `chown -R`"))
+            }
+            BackupError::Forbidden { .. } => Self::refused(message).hint("check that file's permissions on the server"),
             BackupError::Full { target, .. } if target.starts_with("friend:") => Self::refused(message)
                 .hint("ask your friend for more space. What `p2p-node backup prune` deletes is freed after 30 days"),
             BackupError::Full { .. } => {

@@ -13,6 +13,7 @@ use p2p_node_daemon::{
     backups::BackupLocation,
     error::{Error, Result},
 };
+use p2p_node_platform::shell::typed_path;
 use p2p_node_util::{io_reason::reason, plain_text};
 
 use crate::cli::{friend::FriendLinkArgs, network::read_recovery_code, text};
@@ -72,7 +73,7 @@ impl BackupLocationArgs {
         }
         if is_https && files.is_empty() {
             let listed = env::var("RESTIC_CACERT").unwrap_or_default();
-            files.extend(listed.split(',').filter(|file| !file.is_empty()).map(PathBuf::from));
+            files.extend(listed.split(',').filter(|file| !file.is_empty()).map(typed_path));
         }
         let all = files.iter().map(|file| read_certificates(file)).collect::<Result<String>>()?;
         Ok((!all.is_empty()).then_some(all))

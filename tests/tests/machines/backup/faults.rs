@@ -15,6 +15,7 @@ pub fn trials() -> Vec<Trial> {
         trial("damaged_pack_is_found_and_replaced", damaged_pack),
         trial("damaged_snapshot_or_index_is_named_by_a_restore_and_replaced_by_a_run", damaged_files),
         trial("damaged_snapshot_of_another_program_is_left_to_a_person", foreign_snapshot),
+        trial("files_that_may_not_be_read_are_named_and_kept", forbidden_files),
         trial("empty_directory_a_pack_after_a_file_with_its_bytes_is_kept", twin_tree),
         trial("lost_chunk_gives_a_snapshot_that_says_so", lost_chunk),
     ]
@@ -153,6 +154,33 @@ fn foreign_snapshot() -> Result<(), String> {
     assert!(message.contains(&foreign["usb/".len()..]) && message.contains("until you delete it"), "{message}");
     home.shell(&format!("rm {foreign}"));
     home.run("backup verify usb").ok();
+    judge(&home, "usb");
+    Ok(())
+}
+
+fn forbidden_files() -> Result<(), String> {
+    // Without these capabilities, root cannot read another user's private files.
+    let rights = "-dac_override,-dac_read_search";
+    let limited = NODE.daemon().prefix(["setpriv", "--bounding-set", rights, "--inh-caps", rights]);
+    if !p2p_node_platform::is_superuser() {
+        return Err("it needs root".to_owned());
+    }
+    let home = UserHome::new(limited.start(), "mkdir files; echo 1 >files/a");
+    quick_repository(&home, "usb");
+    home.run("add --preserve --name files files").ok();
+    back_up(&home, "usb");
+    home.shell("find usb -type f | sort >own");
+    restic(&home, "usb", "backup password");
+    home.shell(
+        "find usb -type f | sort | comm -13 own - >foreign; xargs chown 4321 <foreign; xargs chmod 400 <foreign",
+    );
+
+    home.shell("echo 2 >files/a");
+    home.run("add --preserve --name files files").ok();
+    let message = home.run("backup run usb").expect_code(6).stderr;
+    assert!(message.contains("may not be read") && message.contains("4321"), "{message}");
+    home.shell("xargs chown 0 <foreign");
+    home.run("backup run usb").ok();
     judge(&home, "usb");
     Ok(())
 }
