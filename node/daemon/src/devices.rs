@@ -1,6 +1,8 @@
 //! Enforces the storage limits of device logins: each login's quota, and a reserve of free space that limited logins
 //! cannot use.
 
+pub mod seen;
+
 use std::sync::Arc;
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;

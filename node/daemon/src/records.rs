@@ -4,6 +4,7 @@ use p2p_node_store::{StoredFormat, UnreadableGroup};
 use p2p_node_util::boxed;
 
 use crate::{
+    devices,
     error::{Error, Result},
     health, identity, node,
     node::LocalNode,
@@ -15,6 +16,7 @@ use crate::{
 /// Returns every table and state file of a node.
 pub fn stored_formats() -> Vec<&'static dyn StoredFormat> {
     [
+        devices::seen::FORMATS,
         identity::logins::FORMATS,
         identity::web::FORMATS,
         health::FORMATS,

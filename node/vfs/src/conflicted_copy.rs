@@ -1,18 +1,19 @@
-//! Names and recognises "conflicted copy" files. A Nextcloud client uploads one when its edit loses a conflict, and the
-//! mount saves one outside two-way folders.
+//! Names and recognises "conflicted copy" files. A Nextcloud client uploads one when its edit loses a conflict, the
+//! mount saves one outside two-way folders, and WebDAV keeps one of a file that a device replaces unseen.
 //!
 //! They are stored as ordinary files.
 
 use std::collections::BTreeMap;
 
 use p2p_node_cluster::names::catalogue::local_date_time;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
     two_way::copy_name::{label_in_name, name_with_note, parse_copy_name, split_extension},
 };
 
 use crate::{
-    Fs, Result,
+    Fs, FsError, Result,
     tree::{TreePath, join_path},
     two_way::{ConflictCopy, FileConflict},
 };
@@ -66,6 +67,35 @@ pub(crate) fn contested_name(stored: &str, exists: impl Fn(&str) -> bool) -> (St
 }
 
 impl Fs {
+    /// Returns a free path for a conflicted copy of the file at `path` in `name`, which has the Unix time `modified`.
+    /// The copy is named after `device`, or else after the machine that last changed the file.
+    ///
+    /// # Errors
+    /// Fails if the file's directory cannot be read.
+    #[boxed]
+    pub async fn place_for_replaced(
+        &self,
+        name: &str,
+        path: &[String],
+        device: Option<String>,
+        modified: i64,
+    ) -> Result<TreePath> {
+        let view = self.view(name).await?;
+        let writer = match device {
+            Some(device) => device,
+            None => self.last_writer(&view.tree().head, path).await,
+        };
+        let (file, above) = path.split_last().ok_or(FsError::AtTop)?;
+        let mut seconds = modified.clamp(0, u32::MAX.into()).cast_unsigned();
+        loop {
+            let copy = [above, &[copy_name(file, &writer, seconds)]].concat();
+            if view.link(&copy).await?.is_none() {
+                return Ok(copy);
+            }
+            seconds += 1;
+        }
+    }
+
     /// Returns the name of the machine that last changed `path` in a `version` that has no two-way state.
     pub(crate) async fn last_writer(&self, version: &Publication, path: &[String]) -> String {
         let reference = join_path(version.name.as_deref().unwrap_or_default(), path);

@@ -99,6 +99,7 @@ pub use self::{
     journal::{UnpublishedWrites, protect_unpublished},
     login::{LoginAccount, LoginMark, SpaceClaim},
     notices::FsNotice,
+    past::rules::trash::is_scratch,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
         RemovedEntry, RemovedPath, SharedDrop,

@@ -309,6 +309,13 @@ fn rclone() {
     bench.restart();
     run(&bench, "rclone check guest :webdav:; rclone sha1sum :webdav:docs/film | sha1sum -c");
     bench.home.wait_for("diff -r -x .p2p-sync docs guest/docs");
+    // Another login has never seen these files, so its uploads keep them. Its own later edits make no further copy.
+    bench.password = bench.home.text("web --new-password phone --only docs");
+    run(
+        &bench,
+        "mkdir phone; for text in other again; do echo $text >phone/a.txt; rclone copy -I phone :webdav:docs; done",
+    );
+    bench.home.wait_for("[ \"$(cat docs/a.txt docs/a*conflicted* | xargs)\" = 'again 1' ]");
     bench.password = bench.home.text("web --new-password reader --only docs --read-only");
     run(&bench, "refused 403 deletefile :webdav:docs/a.txt");
     bench.home.run("rm docs").ok();

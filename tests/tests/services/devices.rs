@@ -99,6 +99,8 @@ async fn history_names_the_device_and_keeps_what_it_replaces_of_another() {
             .expect("it is stored");
     };
     put(&one, "IMG_0001.JPG", "first steps").await;
+    let look = async |file: &str| nas.http(Login::App(&two), &format!("GET /dav/School/{file}"), "").await.expect(file);
+    look("IMG_0001.JPG").await;
     put(&two, "IMG_0001.JPG", "a sandwich").await;
     home.wait_for_file("School/IMG_0001.JPG", "a sandwich").await;
     let devices = async |reference| {
@@ -116,10 +118,79 @@ async fn history_names_the_device_and_keeps_what_it_replaces_of_another() {
     for number in 0..20 {
         put([&one, &two][number % 2], &number.to_string(), &format!("photo {number}")).await;
     }
+    look("0").await;
     put(&two, "0", "in its place").await;
     home.wait_for_file("School/0", "in its place").await;
     assert_eq!(devices("School/0").await, ["two", "one or two"]);
     assert_eq!(kept(), Some(5));
+}
+
+/// Each case is a list of requests by the logins `one` and `two` or with the shared password, and the files afterwards.
+/// `a` stands for the file, and `a!one` for its conflicted copy that is named after `one`.
+#[tokio::test(start_paused = true)]
+async fn a_write_replaces_only_what_its_login_has_seen() {
+    const CHUNKED: &str = "two MKCOL ^/u; two PUT ^/u/1 2; two MOVE ^/u/.file ~/a";
+    let cases = [
+        ("one PUT ~/a 1; two PUT ~/a 2", "a!one=1 a=2"),
+        ("one PUT ~/a 1; restart; two PUT ~/a 2; one PUT ~/a 3", "a!one=1 a!two=2 a=3"),
+        ("one PUT ~/a 1; two HEAD ~/a; two PROPFIND ~/a; two PUT ~/a; two PUT ~/a 2", "a!one=1 a=2"),
+        (&format!("one PUT ~/a 1; {CHUNKED}"), "a!one=1 a=2"),
+        ("one PUT ~/a 1; two PUT ~/b 2; two MOVE ~/b ~/a", "a!one=1 a=2"),
+        ("shared PUT ~/a 1; two PUT ~/a 2", "a!nas=1 a=2"),
+        ("one PUT ~/a 1; two GET ~/a; one PUT ~/a 3; two PUT ~/a 2", "a!one=3 a=2"),
+        ("one PUT ~/a 1; two GET ~/a; restart; two PUT ~/a 2", "a=2"),
+        ("one PUT ~/a 1; restart; one PUT ~/a 2", "a=2"),
+        ("one PUT ~/b 1; two GET ~/b; one MOVE ~/b ~/a; two PUT ~/a 2", "a=2"),
+        ("one PUT ~/a 1; two PUT ~/a 1; two PUT ~/a 2", "a=2"),
+        ("one PUT ~/a; two PUT ~/a 2", "a=2"),
+        ("one PUT ~/a 1; shared PUT ~/a 2", "a=2"),
+    ];
+    let mut home = with_school(1, 1).await;
+    let [one, two] = ["one", "two"].map(|label| device(&home.on(NAS), label, json!({ "only": ["School", "Taxes"] })).1);
+    for (number, (requests, expected)) in cases.into_iter().enumerate() {
+        for folder in [format!("School/{number}"), format!("Taxes/{number}")] {
+            home.on(NAS).http(Login::Drive, &format!("MKCOL /dav/{folder}"), "").await.expect("a folder");
+            for request in requests.split("; ") {
+                let Some((who, line)) = request.split_once(' ') else {
+                    home.restart_with(NAS, |_| {}).await;
+                    continue;
+                };
+                let (line, body) = line.rsplit_once(' ').filter(|(_, body)| body.len() == 1).unwrap_or((line, ""));
+                let line = line.replace('~', &format!("/remote.php/dav/files/me/{folder}"));
+                let line = line.replace('^', "/remote.php/dav/uploads/me");
+                let login = match who {
+                    "one" => Login::App(&one),
+                    "two" => Login::App(&two),
+                    _ => Login::Drive,
+                };
+                // Each case has its own contents, because a login has seen a content wherever it is.
+                let body = if body.is_empty() { String::new() } else { format!("{folder}:{body}") };
+                home.on(NAS).http(login, &line, body).await.expect(request);
+            }
+            sleep(PUBLISHED).await;
+            let files = home.on(NAS).tree(&folder).await.expect("it is readable");
+            let shown = files.iter().map(|(name, content)| {
+                let name = name.replace(" (conflicted copy ", "!");
+                format!("{}={}", name.split(' ').next().unwrap(), content.rsplit(':').next().unwrap())
+            });
+            let mut shown = Vec::from_iter(shown);
+            shown.sort();
+            assert_eq!(shown.join(" "), expected, "{folder}: {requests}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_uploads_to_one_path_are_all_kept() {
+    let home = with_school(1, 1).await;
+    let nas = home.on(NAS);
+    let phones = ["1", "2", "3", "4"].map(|label| (label, device(&nas, label, json!({ "only": ["School"] })).1));
+    let uploads = phones.iter().map(|(label, password)| nas.http(Login::App(password), "PUT /dav/School/a", *label));
+    futures::future::try_join_all(uploads).await.expect("they are stored");
+    sleep(PUBLISHED).await;
+    let mut contents = Vec::from_iter(nas.tree("School").await.expect("it is readable").into_values());
+    contents.sort();
+    assert_eq!(contents, ["1", "2", "3", "4", "essay 0"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,6 +200,7 @@ async fn mass_rewrites_and_deletions_name_the_device_and_can_be_undone() {
         let nas = home.on(NAS);
         let (_, app) = device(&nas, "the laptop", json!({ "only": ["School"] }));
         for number in 0..30 {
+            nas.http(Login::App(&app), &format!("GET /dav/School/essays/{number}"), "").await.unwrap();
             nas.http(Login::App(&app), &format!("{method} /dav/School/essays/{number}"), "\0noise").await.unwrap();
             if number == 10 {
                 sleep(PUBLISHED).await;

@@ -17,6 +17,7 @@ pub mod nextcloud;
 mod properties;
 #[cfg(test)]
 mod tests;
+mod unseen;
 mod write;
 mod xml;
 
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use axum::{
     Extension, Router,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderValue, Method, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Response},
     routing::any,
 };
@@ -39,7 +40,7 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_daemon::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
+use p2p_node_daemon::{devices::seen::DeviceTransfer, identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use p2p_node_vfs::{Fs, FsEntry, View};
 use p2p_protocol::catalogue::ContentKind;
 
@@ -61,6 +62,7 @@ struct DavCall {
     locks: DavLocks,
     failed_uploads: FailedUploads,
     vacated_modes: Arc<modes::VacatedModes>,
+    turns: Arc<unseen::PathTurns>,
     request: Parts,
     body: IncomingBody,
     address: DriveAddress,
@@ -78,6 +80,7 @@ struct DavServer {
     locks: DavLocks,
     failed_uploads: FailedUploads,
     vacated_modes: Arc<modes::VacatedModes>,
+    turns: Arc<unseen::PathTurns>,
     nextcloud: Arc<NextcloudState>,
 }
 
@@ -90,6 +93,7 @@ pub fn routes(api: ApiState<LocalNode>, nextcloud: Arc<NextcloudState>) -> Route
         locks: DavLocks::default(),
         failed_uploads: FailedUploads::default(),
         vacated_modes: Arc::default(),
+        turns: Arc::default(),
         nextcloud,
     })
 }
@@ -119,6 +123,7 @@ impl DavServer {
             locks: self.locks.clone(),
             failed_uploads: self.failed_uploads.clone(),
             vacated_modes: self.vacated_modes.clone(),
+            turns: self.turns.clone(),
             client: ClientProfile::of(&request.headers),
             request,
             body,
@@ -303,6 +308,9 @@ impl DavCall {
                 file_response(&self.api, &file, &self.request.method, range).await?
             }
         };
+        if self.request.method == Method::GET {
+            self.note_seen(&file.content.cid, DeviceTransfer::Download).await;
+        }
         Ok(with_validators(response, &file))
     }
 }

@@ -11,6 +11,7 @@ use axum::{
     response::IntoResponse as _,
 };
 use p2p_node_api::http::files::BodyClaims;
+use p2p_node_daemon::devices::seen::DeviceTransfer;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_node_vfs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, tree::WhenTaken};
 use p2p_protocol::{
@@ -64,6 +65,8 @@ impl DavCall {
             Err(why @ FsError::Changed(_)) if self.is_conditional() => {
                 Err(failure(StatusCode::PRECONDITION_FAILED, why.to_string()))
             }
+            // Another writer was faster, and the client's next attempt will see its file.
+            Err(why @ FsError::Changed(_)) if self.request.method == "PUT" => Err(HttpFailure::from(why).temporary()),
             committed => Ok(committed.map(drop)?),
         }
     }
@@ -164,14 +167,21 @@ impl DavCall {
             ));
         }
 
+        let root = file.link.cid;
+        let content = self.fs().view(name).await?.content_of(&file).await?;
+        let turn = self.turns.take(&self.path).await;
         self.check_if().await?;
-        let (existing, root) = (self.check_put(&tokens).await?, file.link.cid);
+        let existing = self.check_put(&tokens).await?;
         if self.is_conditional() {
             expect(&mut transaction, inside, existing.as_ref());
+        } else if let Some(existing) = existing.as_ref().filter(|_| !self.holds_lock(&self.path, &tokens)) {
+            self.keep_unseen(&mut transaction, &self.path, existing, &content).await?;
         }
         self.locks.tell(&mut transaction, &self.path);
         transaction.put_file(inside, file);
         self.commit(transaction).await?;
+        self.note_seen(&content, DeviceTransfer::Upload).await;
+        drop(turn);
         self.locks.note_saved(&self.path, root);
         let mut response = created_or_replaced(existing.is_some())?;
         if given_time.is_some() {
@@ -181,6 +191,10 @@ impl DavCall {
         // replaced it.
         let stored = self.entry(&self.path).await.ok().flatten().filter(|stored| stored.link.cid == root);
         Ok(stored.iter().fold(response, with_validators))
+    }
+
+    fn holds_lock(&self, path: &[String], tokens: &[&str]) -> bool {
+        tokens.iter().any(|token| self.locks.is_held(path, token))
     }
 
     /// Reads a time from a header. The iOS app sends fractions of a second.
@@ -306,7 +320,7 @@ impl DavCall {
                 transaction.set_mode_before_move(&self.path[1..], entry.link.cid, with_mode);
                 transaction.rename(&self.path[1..], &to[1..], false);
             };
-            self.place(&to, Some(root), rename).await?
+            self.place(&to, Some((root, &entry)), rename).await?
         } else {
             self.copy(entry, &to, moves).await?
         };
@@ -316,21 +330,34 @@ impl DavCall {
         created_or_replaced(existed)
     }
 
-    /// Removes any existing entry at `to` and applies `edit`, in one transaction. `root` is the entry that `edit` puts
-    /// there, unless it creates an empty folder. Returns whether an entry existed.
-    async fn place(&self, to: &[String], root: Option<Cid>, edit: impl FnOnce(&mut Transaction)) -> HttpResult<bool> {
+    /// Removes any existing entry at `to` and applies `edit`, in one transaction. `placed` is the root that `edit` puts
+    /// there and its source, unless it creates an empty folder. Returns whether an entry existed.
+    async fn place(
+        &self,
+        to: &[String],
+        placed: Option<(Cid, &FsEntry)>,
+        edit: impl FnOnce(&mut Transaction),
+    ) -> HttpResult<bool> {
         let mut transaction = self.begin(to).await?;
+        let tokens = self.check_if().await?;
         let existing = self.lookup(to).await?;
         self.check_overwrite(existing.is_some())?;
         expect(&mut transaction, &to[1..], existing.as_ref());
         if let Some(existing) = &existing {
             self.check_visible(to, existing).await?;
             self.locks.tell(&mut transaction, to);
-            transaction.remove(&to[1..]);
+            // Some apps upload under a temporary name, and then move the file into place.
+            let is_kept = match placed.filter(|_| !self.holds_lock(to, &tokens)) {
+                Some((_, source)) => self.keep_unseen(&mut transaction, to, existing, &source.content.cid).await?,
+                None => false,
+            };
+            if !is_kept {
+                transaction.remove(&to[1..]);
+            }
         }
         edit(&mut transaction);
         self.commit(transaction).await?;
-        if let Some(root) = root {
+        if let Some((root, _)) = placed {
             self.locks.note_saved(to, root);
         }
         Ok(existing.is_some())
@@ -404,7 +431,7 @@ impl DavCall {
                     transaction.put_attributes(inside, attributes);
                 }
             };
-            self.place(to, Some(root), put).await?
+            self.place(to, Some((root, &entry)), put).await?
         };
         let Some(mut departure) = departure else { return Ok(existed) };
         // Wait until the destination has been published before removing the source, so that the content is always in

@@ -66,6 +66,7 @@ record_kinds! {
     TrashTimer: "trash/", Nothing, "when an item was moved to the trash", "restarts that item's trash period";
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
     MembershipNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
+    Rejoined: "setting/rejoined", Nothing, "when it joined its network again", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
     Joining: "fresh/joining", Choice, "having just joined",
         "lets it create folders before it has received the other machines' folder list";
@@ -91,6 +92,7 @@ record_kinds! {
         "lets earlier versions be pruned to the number that is set now";
     DeviceWritten: "device-written/", Choice, "a folder that a device has written to",
         "lets a device's file be pruned after a day if this machine replaces it";
+    Seen: "seen/", Nothing, "a file that a device has transferred", "makes a conflict copy if the device replaces it";
     EarlierKeep: "keep/", Choice, "how many versions are kept", "forgets that number";
     Deleted: "deleted/", Nothing, "which deleted files are in the trash", NO_LOSS;
     Dropped: "dropped/", Chunks, "a dropped version", "deletes that version";

@@ -131,6 +131,16 @@ impl View {
         let is_unstored = lock(&self.draft).has_made(link.cid);
         FsEntry::read(self.source.clone(), name, link, is_unstored, self.published()).await
     }
+
+    /// Returns the CID of the bytes of `file`, which was staged for this name.
+    ///
+    /// # Errors
+    /// Fails if its root cannot be read.
+    #[boxed]
+    pub async fn content_of(&self, file: &crate::StagedFile) -> Result<p2p_protocol::Cid> {
+        let link = ChildLink { cid: file.link.cid, tsize: file.link.tsize };
+        Ok(self.describe(String::new(), link).await?.content.cid)
+    }
 }
 
 impl FsEntry {
