@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::Args;
+use futures::{FutureExt as _, future::FusedFuture as _};
 use p2p_node_api::{
     log_buffer::LogBuffer,
     routes::ApiState,
@@ -256,11 +257,12 @@ async fn serve_node(setup: &DaemonSetup, stop: &ServerShutdown) -> Result<StopRe
             let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.clone())));
             let watched = node.clone();
             let _alone = AbortOnDropHandle::new(tokio::spawn(async move { watched.status().log_problems().await }));
-            let stop = stop.for_one_listener();
-            let mut serving = std::pin::pin!(serve_all(listeners, setup, &node, &stop));
+            let listening = ServerShutdown::default();
+            let mut serving = std::pin::pin!(serve_all(listeners, setup, &node, &listening).fuse());
             let renewing = node.is_renewing();
             let stopped = tokio::select! {
                 () = serving.as_mut() => None,
+                () = stop.stopping.cancelled() => None,
                 network = node.requested_network() => Some(StopReason::JoinNetwork(network)),
                 () = renewing.cancelled() => Some(StopReason::RenewIdentity),
                 Some(change) = node.requested_change() => Some(StopReason::ChangeSetting(change)),
@@ -269,9 +271,13 @@ async fn serve_node(setup: &DaemonSetup, stop: &ServerShutdown) -> Result<StopRe
                     Some(StopReason::Shutdown)
                 }
             };
-            if stopped.is_some() {
-                stop.stopping.cancel();
-                serving.await;
+            // A mount may need new connections for its saves, so the listeners stay open until then.
+            let closing = async {
+                node.open_writes().save().await;
+                listening.stopping.cancel();
+            };
+            if !serving.is_terminated() {
+                tokio::join!(serving, closing);
             }
             match stopped {
                 Some(reason) => Ok(reason),

@@ -111,6 +111,14 @@ impl DaemonLink {
         Err(fault)
     }
 
+    /// Waits until the daemon is about to stop. It goes on serving until the returned connection is dropped.
+    pub(crate) async fn await_stop(&self) -> io::Result<MountConnection> {
+        let mut stream = MountConnection::new((self.dial)().await.map_err(io::Error::other)?);
+        write_request(&mut stream, &MountRequest::AwaitStop).await?;
+        read_frame(&mut stream, 0).await?;
+        Ok(stream)
+    }
+
     /// Sends a request, retrying until it is answered or the daemon has been down for too long. `deliveries` counts how
     /// many times the daemon may have received it.
     async fn deliver(&self, request: &MountRequest, deliveries: &mut u32) -> Result<(u8, Bytes)> {

@@ -14,7 +14,7 @@ use p2p_node_api::upgrade::{self, RawConnection};
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_util::{boxed, lock};
 use p2p_node_vfs::{FsError, drive::Drive};
-use tokio::time::timeout;
+use tokio::{io::AsyncReadExt as _, time::timeout};
 
 use crate::{
     MountFault,
@@ -70,6 +70,9 @@ impl MountServer {
 async fn serve(node: &LocalNode, drive: &Drive, mut stream: MountConnection) -> io::Result<()> {
     loop {
         let request = read_request(&mut stream).await?;
+        if matches!(request, MountRequest::AwaitStop) {
+            return announce_stop(node, stream).await;
+        }
         let mut work = pin!(answer(node, drive, request));
         let (kind, pieces) = loop {
             match timeout(HEARTBEAT_INTERVAL, &mut work).await {
@@ -82,6 +85,16 @@ async fn serve(node: &LocalNode, drive: &Drive, mut stream: MountConnection) -> 
         };
         write_frame(&mut stream, kind, &pieces).await?;
     }
+}
+
+/// Tells the mount when the node is about to stop, and holds the node back until the mount closes `stream`.
+async fn announce_stop(node: &LocalNode, mut stream: MountConnection) -> io::Result<()> {
+    let mut registration = node.open_writes().register();
+    tokio::select! {
+        _asked = registration.changed() => write_frame(&mut stream, VALUE, &[]).await?,
+        closed = stream.read_u8() => return closed.map(drop),
+    }
+    stream.read_u8().await.map(drop)
 }
 
 #[boxed]
@@ -97,6 +110,7 @@ async fn answer(node: &LocalNode, drive: &Drive, request: MountRequest) -> Resul
             encode(&(space.used_bytes, space.free_bytes))
         }
         MountRequest::WriteBackPeriod => encode(&drive.write_back_period()),
+        MountRequest::AwaitStop => encode(&()),
         MountRequest::Lookup(at) => encode(&drive.lookup(&at).await?),
         MountRequest::LookupToWrite(at) => encode(&drive.lookup_to_write(&at).await?),
         MountRequest::Revision(at) => encode(&drive.revision(&at).await?),

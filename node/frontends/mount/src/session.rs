@@ -1,6 +1,7 @@
 //! Mounts a tree on a directory, and unmounts it.
 
 use std::{
+    convert::Infallible,
     fs, io,
     path::{Path, PathBuf},
     process::Command,
@@ -13,6 +14,7 @@ use p2p_node_platform::{MOUNT_SUBTYPE, is_in_store_mount};
 use p2p_node_util::{boxed, io_reason::reason};
 use rustix::process::{getegid, geteuid};
 use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     MountFault, MountedTree,
@@ -26,6 +28,8 @@ pub struct KernelMount {
     directory: PathBuf,
     context: Arc<FuseContext>,
     session: JoinHandle<io::Result<()>>,
+    /// A task of its own, because the daemon must also wait while [`stop`](Self::stop) saves.
+    _saving_before_stops: AbortOnDropHandle<Infallible>,
 }
 
 impl KernelMount {
@@ -80,7 +84,14 @@ impl KernelMount {
                 .hint("mounting needs the fuse3 package, the /dev/fuse device and a directory that you own")
         })?;
         context.notifier.get_or_init(|| session.notifier());
-        Ok(Self { directory, context, session: tokio::task::spawn_blocking(|| session.run()) })
+        let shared = context.clone();
+        let saving = async move { shared.tree.save_before_stops(&|fault| shared.explain(fault)).await };
+        Ok(Self {
+            directory,
+            context,
+            session: tokio::task::spawn_blocking(|| session.run()),
+            _saving_before_stops: AbortOnDropHandle::new(tokio::spawn(saving)),
+        })
     }
 
     /// Runs until the directory is unmounted. Cancel-safe, and not to be called again after it has returned.

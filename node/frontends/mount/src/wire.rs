@@ -43,6 +43,9 @@ pub(crate) enum MountRequest {
     /// The answer is the used and the free bytes of the network.
     Space,
     WriteBackPeriod,
+    /// The answer comes when the daemon is about to stop, without heartbeats before it. The daemon then goes on serving
+    /// until the mount closes this connection.
+    AwaitStop,
     Lookup(DrivePath),
     LookupToWrite(DrivePath),
     Revision(DrivePath),

@@ -9,6 +9,28 @@ use rustix::process::Signal;
 use super::{lone_home, mount_store, python::Python};
 use crate::{NODE, disks::ext4};
 
+/// The mount is killed once the daemon has gone, so only what it saved before then can be there.
+pub fn orderly_stops() -> Result<(), String> {
+    let mut home = lone_home("");
+    home.run("mkdir docs").ok();
+    for how in ["signal", "command"] {
+        let mut mount = mount_store(&home, &[]);
+        let python = Python::start(&home);
+        python.run(&format!("file = open('Store/docs/{how}', 'wb', buffering=0); file.write(b'an interview')"));
+        if how == "command" {
+            home.run("stop").ok();
+            home.node.kill();
+        } else {
+            home.node.terminate();
+        }
+        mount.stop(Signal::KILL);
+        drop(python);
+        home.node.restart();
+        assert_eq!(home.text(&format!("cat docs/{how}")), "an interview");
+    }
+    Ok(())
+}
+
 pub fn kills() -> Result<(), String> {
     let mut home = lone_home("");
     let mut killed = mount_store(&home, &[]);

@@ -30,6 +30,10 @@ const MAX_PATCHES_BYTES: u64 = 64 << 20;
 /// this.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 const DAEMON_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a stopping daemon is held back for files that are still open for writing. At a shutdown their programs are
+/// told to stop at the same moment, and many then write their last bytes.
+const LAST_WRITES_TIME: Duration = Duration::from_secs(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long writes to an open file, such as a log or a document, normally stay unsaved. Linux keeps dirty pages for the
 /// same time.
 const PROMPT_WRITE_BACK: Duration = Duration::from_secs(30);
@@ -364,6 +368,22 @@ impl MountedTree {
             for id in due {
                 self.save(id).await.unwrap_or_else(|fault| report(&fault));
             }
+        }
+    }
+
+    /// Saves all open files whenever the daemon is about to stop, and passes failures to `report`.
+    pub async fn save_before_stops(&self, report: &(dyn Fn(&MountFault) + Sync)) -> Infallible {
+        loop {
+            if let Ok(_holds_the_daemon) = self.link.await_stop().await {
+                let deadline = Instant::now() + LAST_WRITES_TIME;
+                // The files are saved at once too, because a large save may need all the time that the daemon gives.
+                let _repeated_below = self.save_all(None).await;
+                while self.state().files.values().any(MountedFile::has_writers) && Instant::now() < deadline {
+                    sleep(STOP_POLL_INTERVAL).await;
+                }
+                self.save_all(None).await.unwrap_or_else(|fault| report(&fault));
+            }
+            sleep(2 * STOP_POLL_INTERVAL).await;
         }
     }
 

@@ -14,7 +14,7 @@ pub(super) const VERSIONS: &str = ".versions";
 
 /// Converts the name of an entry of [`VERSIONS`] to the version part of a reference, which follows the `@`.
 fn version_of(name: &str) -> Result<String> {
-    match Moment::parse(name, &ZonedDateTime::now()) {
+    match Moment::parse_past(name, &ZonedDateTime::now()) {
         Ok(moment) => Ok(moment.end_with_offset()),
         Err(_) if name == "latest" || name.trim_start_matches('v').parse::<u64>().is_ok() => Ok(name.to_owned()),
         Err(_) => Err(MountFaultKind::NotFound.into()),
