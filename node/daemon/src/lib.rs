@@ -3,7 +3,7 @@
 pub mod accounts;
 pub mod backups;
 mod calendar;
-mod devices;
+pub mod devices;
 mod erase;
 pub mod erasure;
 pub mod error;

@@ -10,6 +10,7 @@ mod membership;
 mod network_file;
 mod network_move;
 pub(crate) mod new_identity;
+mod open_writes;
 mod origins;
 mod role;
 mod rotation;
@@ -69,12 +70,13 @@ pub use self::{
     membership::{enter_network, is_excluded},
     network_move::{MoveOptions, move_into},
     new_identity::{IdentityChange, renew_identity},
+    open_writes::OpenWrites,
     rotation::RotationOutcome,
     services::{ServiceConfig, Services},
 };
 use crate::{
     backups::NodeBackups,
-    devices::DeviceAccount,
+    devices::{DeviceAccount, seen::SeenPruning},
     friends::NodeFriends,
     health,
     health::Monitor,
@@ -221,6 +223,8 @@ struct NodeInner {
     requested_change: watch::Sender<Option<Box<Settings>>>,
     /// Cancelled to ask the daemon to exit.
     exit: CancellationToken,
+    open_writes: OpenWrites,
+    seen_pruned: SeenPruning,
     services: Services,
     admission: Admission,
     keyring: Keyring,
@@ -353,13 +357,16 @@ impl LocalNode {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
         let lock_outs = lock_out::LockOutState::open(&settings.data_dir, &membership).await;
         let keyring = Keyring::from(membership.clone());
+        p2p_node_cluster::names::catalogue::refuse_forgotten(&store, &keyring, &keypair.public().to_peer_id())?;
         // Subscribe before the network starts, because the first connection may deliver a new key.
         let key_changes = keyring.changes();
         // Admitted members are trusted at once.
         let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
         let is_private = membership.is_private();
         let is_archive = resolve_archive(settings, &store).await?;
-        let place = OwnPlace::resolve(settings, &store, &membership).await?;
+        // A simulated machine must not depend on the computer that runs it.
+        let has_battery = matches!(pairs, PairHost::Real { .. }) && p2p_node_platform::machine::has_battery();
+        let place = OwnPlace::resolve(settings, &store, &membership, has_battery).await?;
         let location = place.location;
         let replication = replication::RepairConfig { newcomer, is_private, is_archive, location, ..settings.duty };
         let met = known.iter().filter_map(|known| Some((known.peer, known.first_storing_ago?))).collect();
@@ -508,6 +515,8 @@ impl LocalNode {
                 https,
                 requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
+                open_writes: OpenWrites::default(),
+                seen_pruned: SeenPruning::default(),
                 services,
                 admission,
                 keyring,
@@ -559,6 +568,15 @@ impl LocalNode {
     /// Returns the monitor, which watches the network's health and holds the alerts.
     pub fn monitor(&self) -> &Arc<Monitor> {
         &self.inner.monitor
+    }
+
+    /// Returns the mounts, which must save their open files before the node stops.
+    pub fn open_writes(&self) -> &OpenWrites {
+        &self.inner.open_writes
+    }
+
+    pub(crate) fn seen_pruned(&self) -> &SeenPruning {
+        &self.inner.seen_pruned
     }
 
     /// Returns the token that is cancelled to ask the daemon to exit.

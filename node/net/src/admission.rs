@@ -4,6 +4,7 @@
 //! code. [`p2p_protocol::admission`] defines the messages.
 //!
 //! A member that missed a key rotation is not admitted with the old key: it receives the rotations and reconnects.
+//! A forgotten machine is not admitted either, and only exchanges membership notes ([`Departures`]).
 
 use std::{
     collections::HashMap,
@@ -31,7 +32,7 @@ use p2p_protocol::admission::{
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use super::address::split_peer;
+use super::{Departures, address::split_peer};
 
 /// Timeout of the admission handshake. It is long enough for a phone that connects through a relay.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,6 +54,7 @@ pub struct Keyring {
     rejections: Arc<Mutex<HashMap<PeerId, usize>>>,
     /// The secret with which each peer was last admitted.
     proofs: Arc<Mutex<HashMap<PeerId, Secret>>>,
+    departures: Arc<Departures>,
 }
 
 impl From<Membership> for Keyring {
@@ -61,6 +63,7 @@ impl From<Membership> for Keyring {
             membership: watch::Sender::new(Arc::new(membership)),
             rejections: Arc::default(),
             proofs: Arc::default(),
+            departures: Arc::default(),
         }
     }
 }
@@ -74,6 +77,11 @@ impl Keyring {
     /// Returns a watch on the membership.
     pub fn changes(&self) -> watch::Receiver<Arc<Membership>> {
         self.membership.subscribe()
+    }
+
+    /// Returns the notes that keep forgotten machines from connecting.
+    pub fn departures(&self) -> &Departures {
+        &self.departures
     }
 
     /// Merges rotations in the format of [`Membership::rotations`]. Returns whether any was new.
@@ -174,6 +182,18 @@ impl Keyring {
         Ok(changed)
     }
 
+    /// Exchanges rotations and then membership notes, on a connection that serves nothing else.
+    async fn exchange_at_admission(
+        &self,
+        membership: &Membership,
+        peer: &PeerId,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        self.exchange_as(membership, stream).await?;
+        let _repeated_at_the_next_dial = self.departures.exchange(peer, stream).await;
+        Ok(())
+    }
+
     /// Returns the index of the older key to try next with `peer`, or `None` for the current key. Each rejection
     /// advances to the next key, in a cycle.
     fn next_key_index(&self, peer: &PeerId, others: usize) -> Option<usize> {
@@ -204,6 +224,9 @@ pub(super) enum AdmissionFailure {
     /// One side had an older key. Both now have the same rotations.
     #[error("the network's key has changed, and both machines now have the new key")]
     RotationsExchanged,
+    /// One of the two machines has been forgotten.
+    #[error("one of the two machines was forgotten, and waits for `p2p-node network join`")]
+    Forgotten,
     /// The peer's handshake message was invalid.
     #[error("{0}")]
     Refused(HandshakeError),
@@ -261,6 +284,7 @@ pub(super) async fn admit<M: StreamMuxer<Substream: Unpin> + Unpin>(
             keyring.record_proof(peer, &membership);
             Ok((peer, muxer))
         }
+        Ok(Ok(true)) if keyring.departures.separates(&local, &peer) => Err(NotAdmitted(AdmissionFailure::Forgotten)),
         Ok(Ok(true)) => Err(NotAdmitted(AdmissionFailure::RotationsExchanged)),
         Ok(Err(failure)) => Err(NotAdmitted(failure)),
         Err(_) => Err(NotAdmitted(AdmissionFailure::Timeout)),
@@ -287,7 +311,8 @@ async fn open<M: StreamMuxer<Substream: Unpin> + Unpin>(
     let older = keyring.next_key_index(&peer, others.len()).and_then(|index| others.get(index));
     let key = older.unwrap_or(membership.key()).clone();
     let parties = HandshakeParties { opener: local, acceptor: peer };
-    let (opener, hello) = HandshakeOpener::start(key, parties, rand::random(), older.is_some());
+    let only_exchanges = older.is_some() || keyring.departures.separates(&local, &peer);
+    let (opener, hello) = HandshakeOpener::start(key, parties, rand::random(), only_exchanges);
     let opened = run_with_muxer(muxer, async {
         stream.write_all(&hello).await?;
         stream.flush().await?;
@@ -296,7 +321,7 @@ async fn open<M: StreamMuxer<Substream: Unpin> + Unpin>(
         let (proof, exchange) = opener.on_answer(&answer).map_err(AdmissionFailure::Refused)?;
         stream.write_all(&proof).await?;
         if exchange {
-            keyring.exchange_as(membership, &mut stream).await?;
+            keyring.exchange_at_admission(membership, &peer, &mut stream).await?;
         }
         // The proof is flushed with the connection's next write, followed by the end of the stream.
         stream.close().await?;
@@ -324,8 +349,8 @@ async fn accept<M: StreamMuxer<Substream: Unpin> + Unpin>(
         stream.read_exact(&mut hello).await?;
         // A locked-out peer is not admitted even if it has obtained the current join code. It is sent the rotations,
         // from which it learns that it is locked out.
-        let excluded = membership.is_excluded(&peer);
-        let mut answered = HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, rand::random(), excluded);
+        let is_refused = membership.is_excluded(&peer) || keyring.departures.separates(&local, &peer);
+        let mut answered = HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, rand::random(), is_refused);
         if let Err(refused) = answered {
             let mut others = older_keys_for(membership, &peer).iter();
             let older =
@@ -339,7 +364,7 @@ async fn accept<M: StreamMuxer<Substream: Unpin> + Unpin>(
         stream.read_exact(&mut proof).await?;
         let exchange = acceptor.on_proof(&proof).map_err(AdmissionFailure::Refused)?;
         if exchange {
-            keyring.exchange_as(membership, &mut stream).await?;
+            keyring.exchange_at_admission(membership, &peer, &mut stream).await?;
         }
         Ok(exchange)
     })

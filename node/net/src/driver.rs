@@ -233,6 +233,7 @@ impl SwarmLoop {
             NetCommand::KeepDialling(members) => self.discovery.keep_dialling(members),
             NetCommand::Rejoin => {
                 self.discovery.handle(DiscoveryInput::RestartLookups);
+                self.discovery.handle(DiscoveryInput::NetworkChanged);
                 let peers: Vec<PeerId> = self.peers.connected().copied().collect();
                 self.swarm.behaviour_mut().identify.push(peers);
             }

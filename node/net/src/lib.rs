@@ -13,6 +13,7 @@ mod bans;
 mod behaviour;
 mod bounded_identify;
 mod coalesce;
+mod departures;
 mod dht;
 mod dial_limit;
 mod dialler;
@@ -55,6 +56,7 @@ pub use admission::Keyring;
 pub use bandwidth::{BandwidthLimiter, BandwidthLimits};
 pub use bans::BAN_DURATION;
 use bytes::Bytes;
+pub use departures::Departures;
 pub use dial_limit::DialLimiter;
 pub use driver::{NetDriver, start, start_tuned};
 use futures::{AsyncRead, AsyncWrite};
@@ -475,7 +477,7 @@ impl Network {
 
     /// Resends this node's addresses to all connected peers and restarts discovery. This is needed after two machines
     /// have run with the same peer id: other peers have mixed up their addresses, and neither machine remembers the
-    /// other.
+    /// other. It is also needed when a forgotten machine returns, to dial the members that have refused it.
     pub async fn rejoin(&self) {
         // The send fails only if the driver has stopped, and then nothing needs announcing.
         let _ = self.commands.send(NetCommand::Rejoin).await;

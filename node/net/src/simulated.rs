@@ -61,6 +61,8 @@ struct SimulatedState {
     links: BTreeMap<(PeerId, PeerId), CancellationToken>,
     /// Pairs that cannot connect.
     severed: BTreeSet<(PeerId, PeerId)>,
+    /// The pairs that were not connected because one of the two was forgotten.
+    refused: BTreeSet<(PeerId, PeerId)>,
     /// Expiry of each ban, by (banning node, banned peer).
     banned: HashMap<(PeerId, PeerId), Instant>,
     bans: Vec<BanRecord>,
@@ -138,6 +140,7 @@ impl SimulatedNetwork {
             keyrings: BTreeMap::new(),
             links: BTreeMap::new(),
             severed: BTreeSet::new(),
+            refused: BTreeSet::new(),
             banned: HashMap::new(),
             bans: Vec::new(),
             offline: BTreeSet::new(),
@@ -400,12 +403,29 @@ impl SimulatedNetwork {
                 self.lock().ban(BanRecord { by: local, peer, reason }, duration)
             }
             // There is nothing to resend, because simulated nodes always know each other's addresses.
-            NetCommand::Rejoin => {}
+            NetCommand::Rejoin => {
+                let network = self.clone();
+                spawn_while_alive(alive, async move {
+                    // The first attempt only delivers the note of the return.
+                    for _ in 0..2 {
+                        network.redial_refused(local);
+                        sleep(Duration::from_secs(1)).await;
+                    }
+                });
+            }
             NetCommand::KeepDialling(members) => {
                 if let Some(node) = self.lock().nodes.get_mut(&local) {
                     node.dialled = members.into_iter().map(|(peer, _)| peer).collect();
                 }
             }
+        }
+    }
+
+    fn redial_refused(&self, local: PeerId) {
+        let mut state = self.lock();
+        let refused = Vec::from_iter(state.refused.extract_if(.., |(a, b)| *a == local || *b == local));
+        for (a, b) in refused {
+            state.connect(a, b, PeerSource::Kademlia);
         }
     }
 
@@ -527,6 +547,15 @@ impl SimulatedState {
         if let (Some(of_a), Some(of_b)) = (self.keyrings.get(&a), self.keyrings.get(&b)) {
             of_a.simulate_admission(b, of_b);
             of_b.simulate_admission(a, of_a);
+            if of_a.departures().separates(&a, &b) || of_b.departures().separates(&b, &a) {
+                for (sender, peer, receiver) in [(of_a, b, of_b), (of_b, a, of_a)] {
+                    for note in sender.departures().notes_for(&peer) {
+                        receiver.departures().on_note(note);
+                    }
+                }
+                self.refused.insert(link);
+                return false;
+            }
         }
         if !self.identify(a, b) {
             return false;

@@ -18,7 +18,7 @@ use p2p_node_daemon::{
     identity::network::SavedNetwork,
     node,
     node::MoveOptions,
-    report::{JoinCodeReport, KeepContent, MigratedContent},
+    report::{IdentityFault, JoinCodeReport, KeepContent, MigratedContent},
     system_service,
 };
 use p2p_node_platform::users::HAS_SYSTEM_SERVICE;
@@ -91,6 +91,7 @@ impl JoinTarget {
                 return Ok(Self::Service(client));
             }
             Ok(_) if content.keep_content.is_some() => return Ok(Self::Service(client)),
+            Ok(_) if is_forgotten(&client).await => return Ok(Self::Service(client)),
             // Otherwise the user's own daemon must be stopped first, which the directory's lock error explains.
             Ok(_) => {}
             Err(error) if error.kind == Kind::NoDaemon => {}
@@ -141,6 +142,10 @@ impl JoinTarget {
         };
         Ok(migrated.inspect(print_migrated))
     }
+}
+
+async fn is_forgotten(client: &ApiClient) -> bool {
+    super::status::query(client).await.is_some_and(|status| status.identity == Some(IdentityFault::Forgotten))
 }
 
 fn print_migrated(content: &MigratedContent) {

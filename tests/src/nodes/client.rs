@@ -113,6 +113,13 @@ pub struct Client {
 }
 
 impl Client {
+    /// Runs `network join` with the code of the machine's own network.
+    pub async fn rejoin(&self) {
+        let code = self.library.join_code().expect("a private network").to_text().to_string();
+        let request = json!({ "code": code, "founded": false });
+        self.command::<p2p_node::api::commands::network::JoinRequest>(request).await.expect("it joins");
+    }
+
     pub fn new(node: LocalNode) -> Self {
         let address = HOST.parse().expect("an address");
         let access = web::save(node.data_dir(), Some(address), Vec::new()).expect("a writable data directory");

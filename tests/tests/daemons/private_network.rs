@@ -101,6 +101,40 @@ fn connect_to_another_network_fails_with_the_reason() {
 }
 
 #[test]
+fn forgotten_machine_gets_nothing_until_it_joins_again() {
+    let desk = without_join_code().start();
+    let code = code(&desk);
+    // The code stays in the laptop's settings, as it does in a service's.
+    let mut laptop = without_join_code().environment("P2P_NODE_JOIN", &code).start();
+    let recovery = desk.data_dir().join("recovery.txt");
+    for is_running in [true, false] {
+        desk.wait_for_peers(1);
+        laptop.terminate();
+        desk.wait_for_peers(0);
+        desk.json(["network", "forget", laptop.peer_id(), "--recovery-file", utf8(&recovery)]);
+        let name = format!("later-{is_running}");
+        desk.run(["mkdir", &name]).ok();
+        laptop.restart();
+        for node in [&laptop, &desk] {
+            wait_until("it says so", TIMEOUT, || {
+                let said = node.status().to_string();
+                check(said.contains("was forgotten, and is waiting"), said)
+            });
+        }
+        assert!(laptop.status()["peers"] == 0 && !laptop.run(["ls"]).text().contains(&name));
+
+        if is_running {
+            laptop.json(["network", "join", &code]);
+        } else {
+            laptop.terminate();
+            laptop.json(["network", "join", &code]);
+            laptop.restart();
+        }
+        wait_until("it is back", TIMEOUT, || check(laptop.run(["ls"]).text().contains(&name), "not listed"));
+    }
+}
+
+#[test]
 fn damaged_code_is_reported_without_being_echoed() {
     let first = without_join_code().start();
     let mut damaged = code(&first).into_bytes();

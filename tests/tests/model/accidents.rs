@@ -270,6 +270,8 @@ pub async fn forgotten(world: &mut World, step: &Step) -> Verdict {
     let request = json!({ "recovery": recovery, "machines": [LABELS[step.machine]] });
     world.machines.client(neighbour(step)).command::<ForgetMachinesRequest>(request).await.expect("it is forgotten");
     world.wait(TRASH_PERIOD * 5 / 4).await;
+    world.machines.start(step.machine).await;
+    world.machines.client(step.machine).rejoin().await;
     events::reunite(world).await;
     Ok(())
 }

@@ -189,7 +189,7 @@ async fn folders_are_saved_by_a_drain_and_by_the_stop_of_a_container() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forgotten_machine_is_reported_once_and_can_return_or_be_locked_out() {
+async fn forgotten_machine_is_reported_once_and_waits_to_join_again_or_to_be_locked_out() {
     let mut home = Household::found(3).await;
     let inbox = receive_alerts(&home.on(DESK));
     for number in 0..20 {
@@ -206,12 +206,27 @@ async fn forgotten_machine_is_reported_once_and_can_return_or_be_locked_out() {
     assert_eq!(kinds, ["left", "lost"], "the finding about its files stays");
     assert!(says(&home, DESK, "on the disk of pi").await);
 
-    home.machines.start(PI).await;
-    home.settled().await;
+    home.save(NAS, "later", "a secret").await;
+    for _ in 0..2 {
+        home.machines.kill(PI).await;
+        home.machines.start(PI).await;
+        sleep(REPAIR_DELAY).await;
+        assert!(says(&home, PI, "was forgotten, and is waiting").await);
+        assert!(says(&home, NAS, "pi was forgotten, and is waiting").await);
+        assert!(home.on(PI).cat("later/text").await.is_err());
+        assert_eq!(home.on(PI).cat("single/7").await.unwrap(), "7");
+    }
+
+    home.on(PI).rejoin().await;
+    home.wait_for_file("later/text", "a secret").await;
     home.wait_for_file("single/7", "7").await;
+    assert!(!says(&home, NAS, "is waiting").await);
     until("it is dialled again", async || home.machines.dialled_by(DESK) == [NAS, PI]).await;
     home.machines.kill(PI).await;
+    sleep(REPAIR_DELAY).await;
     forget(&home, NAS, PI).await.unwrap();
+    home.machines.start(PI).await;
+    until("the earlier join does not count", async || says(&home, PI, "was forgotten").await).await;
     let request = json!({ "recovery": recovery_code(&home), "without": ["pi"] });
     assert_eq!(home.on(DESK).command::<RotateRequest>(request).await.unwrap()[0].shut_out.len(), 1);
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_store::StoreError;
 use p2p_node_util::{
@@ -19,7 +20,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{copies::repair::RepairDeps, peers::member_list::SharedMemberList};
+use crate::{
+    copies::repair::RepairDeps,
+    peers::member_list::{SharedMemberList, record_rejoining},
+};
 
 /// Time that an ephemeral machine may spend announcing its departure, on top of the 10 s that a stop may take. If no
 /// peer receives the announcement, the machine counts as departed once it has been silent for long enough.
@@ -52,7 +56,7 @@ impl LeavingService {
         }
         tasks.drive(
             WorkerPlan::new("roster"),
-            NoteFollower { service: self.clone(), changes: self.member_list().changes() },
+            NoteFollower { service: self.clone(), changes: self.member_list().changes(), received: None },
         );
         Ok(())
     }
@@ -69,6 +73,10 @@ impl LeavingService {
 
     async fn sign(&self, departure: Departure) -> Result<(), StoreError> {
         let ledger = self.deps.catalogue.ledger();
+        // Any later note would make the other machines admit this one.
+        if self.member_list().is_forgotten(&ledger.local()) && !self.member_list().has_rejoined()? {
+            return Ok(());
+        }
         match self.next_note(ledger.local(), departure).sign(&self.keypair, ledger.network_name()) {
             Some(note) => ledger.publish_membership_note(note).await,
             // Not reached in practice: only an ed25519 key passes admission, and signing with it cannot fail.
@@ -76,15 +84,36 @@ impl LeavingService {
         }
     }
 
-    /// Replaces an outdated membership note about this node, for example if the node was forgotten and has returned, or
-    /// its drain was cancelled.
+    /// Replaces an outdated membership note about this node, for example if the node was forgotten and has joined again,
+    /// or its drain was cancelled.
     ///
     /// # Errors
     /// Fails if the store fails.
     #[boxed]
     pub async fn correct_own_note(&self) -> Result<(), StoreError> {
         let _standing = self.standing.lock().await;
-        match self.member_list().departure(&self.deps.locate.local()) {
+        let departure = self.member_list().departure(&self.deps.locate.local());
+        if departure != Some(Departure::Forgotten) {
+            self.replace_own_note(departure).await?;
+        } else if self.member_list().has_rejoined()? {
+            self.replace_own_note(departure).await?;
+            self.member_list().redial().await;
+        }
+        Ok(())
+    }
+
+    /// Cancels any `network forget` of this node up to now, because the user has run `network join` here.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    #[boxed]
+    pub async fn rejoin(&self) -> Result<(), StoreError> {
+        record_rejoining(&self.deps.store, &self.deps.locate.local()).await?;
+        self.correct_own_note().await
+    }
+
+    async fn replace_own_note(&self, departure: Option<Departure>) -> Result<(), StoreError> {
+        match departure {
             Some(Departure::WhenSilent) if self.deps.store.is_ephemeral() => Ok(()),
             _ if self.deps.store.is_ephemeral() => self.sign(Departure::WhenSilent).await,
             None | Some(Departure::Cancelled) => Ok(()),
@@ -169,6 +198,7 @@ impl LeavingService {
     }
 
     async fn apply_notes(&self) -> Result<(), StoreError> {
+        self.member_list().disconnect_forgotten().await;
         self.deps.locate.follow_member_list(self.member_list());
         self.deps.catalogue_sync.follow_member_list().await
     }
@@ -177,10 +207,15 @@ impl LeavingService {
 struct NoteFollower {
     service: LeavingService,
     changes: watch::Receiver<()>,
+    /// A note that arrived during admission, and is merged in the next round.
+    received: Option<Bytes>,
 }
 
 impl Worker for NoteFollower {
     async fn round(&mut self) -> RoundOutcome {
+        if let Some(note) = self.received.take() {
+            self.service.deps.catalogue.ledger().receive_note(&note).await;
+        }
         self.changes.mark_unchanged();
         self.service.apply_notes().await?;
         self.service.correct_own_note().await?;
@@ -188,6 +223,9 @@ impl Worker for NoteFollower {
     }
 
     async fn woken(&mut self) {
-        let _the_service_keeps_the_sender = self.changes.changed().await;
+        tokio::select! {
+            _the_service_keeps_the_sender = self.changes.changed() => {}
+            note = self.service.member_list().note_from_admission() => self.received = Some(note),
+        }
     }
 }

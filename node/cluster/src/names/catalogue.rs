@@ -73,6 +73,7 @@ use tokio::{
 
 pub use self::{
     changes::{CatalogueChange, ChangeKind, ChangeStream, LiveChange, ReplayError, VersionArrivals},
+    membership_notes::refuse_forgotten,
     publish::{PublicationDraft, PublishError, now_milliseconds},
     recovery::retire_identity,
     snapshots::{local_date, local_date_time, local_offset_minutes},

@@ -5,17 +5,18 @@
 //! member list.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     sync::{Mutex, MutexGuard},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
-use p2p_node_util::lock;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     PeerId,
-    member_list::{Departure, MemberList, SignedMembershipNote},
+    member_list::{Departure, MemberList, MembershipNote, SignedMembershipNote},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -28,7 +29,47 @@ const NOTES: RecordTable<SignedMembershipNote> = RecordTable::new(
     |note| note.bytes().clone(),
     |_, value| SignedMembershipNote::decode_trusted(value),
 );
-pub(crate) const FORMATS: StoredFormats = &[&NOTES];
+/// The Unix second at which the user last ran `network join` for the network that this machine was already in.
+const REJOINED: RecordTable<u64> = RecordTable::number(RecordKind::Rejoined);
+pub(crate) const FORMATS: StoredFormats = &[&NOTES, &REJOINED];
+
+/// The pause before a peer that was disconnected because of a membership note may dial again.
+const REDIAL_DELAY: Duration = Duration::from_secs(1);
+
+/// Records that the user has asked the machine `local` to join its own network again, which cancels a `network forget`
+/// up to now.
+///
+/// # Errors
+/// Fails if the store fails.
+#[boxed]
+pub async fn record_rejoining(store: &Store, local: &PeerId) -> Result<(), StoreError> {
+    let notes = NOTES.list_readable(store, NOTES.prefix())?;
+    // A note that is known here is cancelled even if this machine's clock is behind.
+    let own = notes.iter().map(|(_, signed)| signed.note()).filter(|note| note.machine == *local);
+    REJOINED.put(store, REJOINED.prefix(), &own.map(|note| note.time).fold(unix_seconds(), u64::max)).await
+}
+
+/// Gives `keyring` the saved notes of the network with this `tag`.
+pub(crate) fn load_departures(store: &Store, tag: &[u8], keyring: &Keyring, local: &PeerId) -> Result<(), StoreError> {
+    let notes = NOTES.list_readable(store, &[NOTES.prefix(), tag].concat())?;
+    set_departures(keyring, notes.iter().map(|(_, signed)| signed), local);
+    Ok(())
+}
+
+fn set_departures<'a>(keyring: &Keyring, notes: impl Iterator<Item = &'a SignedMembershipNote>, local: &PeerId) {
+    let mut forgotten = HashMap::new();
+    let mut own = None;
+    for signed in notes {
+        let MembershipNote { machine, departure, .. } = signed.note();
+        if *departure == Departure::Forgotten {
+            forgotten.insert(*machine, signed.bytes().clone());
+        }
+        if machine == local {
+            own = Some(signed.bytes().clone());
+        }
+    }
+    keyring.departures().set(forgotten, own);
+}
 
 /// Returns whether the machine `local`, which owns this store, last ran as an ephemeral machine.
 ///
@@ -143,9 +184,55 @@ impl SharedMemberList {
             return Ok(false);
         }
         NOTES.put(&self.store, &self.key(&note.note().machine), &note).await?;
+        let local = self.network.local();
+        let MembershipNote { machine, departure, .. } = *note.note();
+        let affects_admission = machine == local || departure == Departure::Forgotten || self.is_forgotten(&machine);
         self.lock().merge_note(note);
+        if let Some(keyring) = self.keyring.as_ref().filter(|_| affects_admission) {
+            let notes = Vec::from_iter(self.lock().notes().cloned());
+            set_departures(keyring, notes.iter(), &local);
+        }
         self.notify();
         Ok(true)
+    }
+
+    /// Returns whether `peer`, which may be this node, was forgotten and has not joined again.
+    pub fn is_forgotten(&self, peer: &PeerId) -> bool {
+        self.departure(peer) == Some(Departure::Forgotten)
+    }
+
+    /// Returns the forgotten machines that are trying to connect.
+    pub fn waiting(&self) -> Vec<PeerId> {
+        self.keyring.as_ref().map(|keyring| keyring.departures().waiting()).unwrap_or_default()
+    }
+
+    /// Returns whether the user has run `network join` here since the latest note about this node.
+    pub(crate) fn has_rejoined(&self) -> Result<bool, StoreError> {
+        let asked = REJOINED.get_readable(&self.store, REJOINED.prefix())?;
+        Ok(asked >= self.lock().note(&self.network.local()).map(|note| note.time))
+    }
+
+    /// Dials the members that have refused this node while it was forgotten.
+    pub(crate) async fn redial(&self) {
+        self.network.rejoin().await;
+    }
+
+    /// Waits for an unverified note from a machine that was refused, or that has refused this one. Cancel-safe.
+    pub(crate) async fn note_from_admission(&self) -> Bytes {
+        match &self.keyring {
+            Some(keyring) => keyring.departures().receive().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Ends the connections that were admitted before it became known that one of their ends is forgotten.
+    pub(crate) async fn disconnect_forgotten(&self) {
+        let table = self.network.peers().borrow().clone();
+        for (peer, _) in table.peers.iter().filter(|(_, row)| row.connected) {
+            if self.is_forgotten(peer) || self.is_forgotten(&self.network.local()) {
+                self.network.ban(*peer, REDIAL_DELAY, "one of the two machines was forgotten").await;
+            }
+        }
     }
 
     /// Deletes the notes about the machines that `spent` returns, which are no longer needed.

@@ -254,6 +254,9 @@ fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {
     let duplicates = node.copies();
     match () {
         () if node.membership().is_excluded(&node.services().network.local()) => Some(IdentityFault::ShutOut),
+        () if node.services().catalogue.member_list().is_forgotten(&node.fs().local()) => {
+            Some(IdentityFault::Forgotten)
+        }
         () if duplicates.is_stopped() => Some(IdentityFault::Copied),
         () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
         () => None,

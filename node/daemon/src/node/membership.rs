@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
+use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync, peers::member_list};
 use p2p_node_content::ingest;
 use p2p_node_store::{Store, convert::format_1};
 use p2p_node_util::{boxed, wording::first_few};
@@ -54,6 +54,15 @@ impl LocalNode {
         }
         self.inner.requested.send_replace(Some(network));
         Ok(())
+    }
+
+    /// Lets this node return to its own network if it has been forgotten.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    #[boxed]
+    pub async fn return_to_network(&self) -> Result<()> {
+        Ok(self.inner.services.leaving.rejoin().await?)
     }
 
     /// Waits until another network is [requested](Self::request_network).
@@ -256,9 +265,13 @@ pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()
     });
     let (store, resolved, keypair) = opened.await.map_err(|_| NodeError::Opening)??;
     let entered = async {
-        if let (true, Some(keypair)) = (resolved?.is_first_start, keypair) {
-            catalogue_sync::record_log_origin(&store, &keypair.public().to_peer_id(), founded).await?;
+        let is_first_start = resolved?.is_first_start;
+        let Some(local) = keypair.map(|keypair| keypair.public().to_peer_id()) else { return Ok(()) };
+        if is_first_start {
+            catalogue_sync::record_log_origin(&store, &local, founded).await?;
             catalogue_sync::record_joining(&store, !founded).await?;
+        } else {
+            member_list::record_rejoining(&store, &local).await?;
         }
         Ok(())
     };

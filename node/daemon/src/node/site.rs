@@ -1,7 +1,7 @@
 //! Works out where this machine is.
 
 use p2p_node_cluster::copies::site_records::resolve_site;
-use p2p_node_platform::machine::{self, has_battery};
+use p2p_node_platform::machine;
 use p2p_node_store::Store;
 use p2p_protocol::{
     admission::Membership,
@@ -21,12 +21,16 @@ pub(crate) struct OwnPlace {
 
 impl OwnPlace {
     /// Determines the place, and saves a site that the settings name.
-    pub(super) async fn resolve(settings: &Settings, store: &Store, membership: &Membership) -> Result<Self> {
+    pub(super) async fn resolve(
+        settings: &Settings,
+        store: &Store,
+        membership: &Membership,
+        has_battery: bool,
+    ) -> Result<Self> {
         if settings.site.is_some() && !membership.is_private() {
             return Err(NodeError::SiteInOpenNetwork);
         }
         let labelled = resolve_site(store, settings.site.clone()).await?;
-        let has_battery = has_battery();
         let stays = labelled.is_some() || !has_battery;
         let site = labelled.unwrap_or_default();
         let location = match membership.is_private() {

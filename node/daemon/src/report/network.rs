@@ -137,4 +137,6 @@ pub enum IdentityFault {
     CopyElsewhere,
     /// This machine was locked out of the network.
     ShutOut,
+    /// This machine was removed with `network forget`, and waits for `network join`.
+    Forgotten,
 }

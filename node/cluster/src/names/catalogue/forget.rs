@@ -3,10 +3,11 @@
 //! Only its publisher can drop a version, so the request is published too, as a [note](super::notes).
 
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{Lineage, Publication, SharedName, Timeline};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
 
 use super::{
     Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, notes::NoteKind, shared::unless_gone,
+    snapshots::SnapshotSeries,
 };
 
 impl Catalogue {
@@ -18,6 +19,14 @@ impl Catalogue {
             .origins()
             .iter()
             .any(|origin| !self.current_with_name(&NoteKind::Forget.entry_name(name, origin)).is_empty())
+    }
+
+    /// Returns this node's last publication in each entry that keeps content of `name`: its versions, its snapshots and
+    /// its trash. These are the publications that tell the other machines what this node has dropped.
+    pub fn own_latest_for(&self, name: &str) -> Vec<Publication> {
+        let local = self.ledger.local();
+        let entries = [name.to_owned()].into_iter().chain(SnapshotSeries::ALL.map(|series| series.name(name)));
+        entries.filter_map(|entry| self.current(&local, &EntrySubject::Name(entry).key(&local))).collect()
     }
 
     /// Returns the version number below which a member has asked to forget a timeline's versions, or 0 if there is no

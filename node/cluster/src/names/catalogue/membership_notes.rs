@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use p2p_node_store::StoreError;
+use p2p_node_net::Keyring;
+use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     PeerId,
     member_list::SignedMembershipNote,
@@ -11,7 +12,8 @@ use p2p_protocol::{
     wire::announce,
 };
 
-use super::ledger::Ledger;
+use super::{ledger::Ledger, records::network_tag};
+use crate::peers::member_list::load_departures;
 
 impl Ledger {
     /// See [`MemberList::spent_notes`](p2p_protocol::member_list::MemberList::spent_notes).
@@ -53,4 +55,12 @@ impl Ledger {
         }
         Ok(())
     }
+}
+
+/// Makes `keyring` refuse the machines that the saved notes declare forgotten. Call it before the network starts.
+///
+/// # Errors
+/// Fails if the store fails.
+pub fn refuse_forgotten(store: &Store, keyring: &Keyring, local: &PeerId) -> Result<(), StoreError> {
+    load_departures(store, &network_tag(keyring.current().id()), keyring, local)
 }

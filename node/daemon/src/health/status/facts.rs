@@ -85,8 +85,12 @@ impl NodeStatus<'_> {
         drop(member_list);
         let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
         let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
+        let mut waiting = catalogue.member_list().waiting();
+        waiting.retain(|peer| !catalogue.is_excluded(peer));
+        waiting.sort_unstable();
         MemberFacts {
             forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
+            waiting: waiting.iter().map(|peer| self.services.locate.display_name(peer)).collect(),
             is_drained: self.is_drained(),
             key_version: self.node.key_version(),
             set_aside: self.node.set_aside_saves(),

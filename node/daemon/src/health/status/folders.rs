@@ -34,6 +34,7 @@ pub(super) fn describe_condition(fs: &Fs, folder: &SyncedFolder) -> (SyncState, 
             let more = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
             let them = if count == 1 { "it" } else { "them" };
             let (what, otherwise) = match cause {
+                HoldCause::Mistyped => ("a mistyped pattern seems meant to exclude", "correct it as the warning says"),
                 HoldCause::Arrived => {
                     ("a .p2pignore was changed on another machine and no longer excludes", "add the pattern again")
                 }

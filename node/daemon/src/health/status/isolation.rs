@@ -41,6 +41,9 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
                     network code` prints there";
     let cause = match &table.refused_by {
         _ if node.membership().is_excluded(&services.network.local()) => "this machine was locked out".to_owned(),
+        _ if services.catalogue.member_list().is_forgotten(&services.network.local()) => {
+            "this machine was forgotten, and waits for `p2p-node network join`".to_owned()
+        }
         Some(address) if node.membership().is_private() => {
             format!("the machine at {} refuses this one: {new_code}", host_and_port(address))
         }

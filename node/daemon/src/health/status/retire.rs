@@ -129,6 +129,7 @@ impl NodeStatus<'_> {
     /// Fails if such changes remain and the machine is ephemeral or drained. Any other machine sends them after its
     /// next start.
     pub async fn prepare_to_stop(self) -> Result<Vec<String>> {
+        self.node.open_writes().save().await;
         if self.services.store.is_ephemeral() || self.is_drained() {
             let unsaved = unsaved_lines(&self.save_to_leave().await);
             if self.is_drained() {

@@ -40,7 +40,7 @@ impl ApiCommand for CodeRequest {
         node.apply_lock_outs().await;
         let Some(code) = code else {
             let name = node.network_name();
-            let start = p2p_node_platform::shell::command("daemon --network {}", &[name]);
+            let start = p2p_node_platform::shell::command("daemon --network={}", &[name]);
             return Err(Error::refused(format!("The network \"{name}\" is open, and has no join code"))
                 .hint(format!("on the other machine, run `{start}`")));
         };
@@ -95,6 +95,8 @@ impl ApiCommand for JoinRequest {
                 }
                 None => node.request_network(network)?,
             }
+        } else {
+            node.return_to_network().await?;
         }
         Ok(single_item(JoinedNetwork { name, restarts, content }))
     }
