@@ -70,6 +70,8 @@ mod welcome;
 mod what_if;
 
 #[cfg(test)]
+mod advice_tests;
+#[cfg(test)]
 mod docs_tests;
 #[cfg(test)]
 mod reference_tests;

@@ -24,6 +24,7 @@ use std::{
     time::Duration,
 };
 
+use p2p_node_platform::shell::typed_path;
 use p2p_node_store::convert::defaults_to_plain_http;
 use p2p_protocol::placement::PairPolicy;
 
@@ -76,7 +77,7 @@ impl Settings {
     ) -> Result<Self> {
         let environment = GivenSettings::of_environment(&variable)?;
         let named = config.map(PathBuf::from);
-        let named = named.or_else(|| variable("P2P_NODE_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from));
+        let named = named.or_else(|| variable("P2P_NODE_CONFIG").filter(|path| !path.is_empty()).map(typed_path));
         let path = named.clone().unwrap_or_else(|| data_dir.join(CONFIG_FILE));
         let saved = match file::read(&path)? {
             None if named.is_some() => {

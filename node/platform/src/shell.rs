@@ -4,7 +4,7 @@ use std::{
     borrow::Cow,
     env,
     ffi::OsString,
-    path::{MAIN_SEPARATOR, Path, is_separator},
+    path::{MAIN_SEPARATOR, Path, PathBuf},
 };
 
 /// How an absolute path begins on this system, for use in hints.
@@ -16,9 +16,24 @@ pub fn arguments() -> Vec<OsString> {
     env::args_os().map(|word| expanded(&word).map_or(word, OsString::from)).collect()
 }
 
-/// Expands a path that begins with `~/`. The result uses forward slashes, so that it also works as an exclude pattern.
+/// Reads a path as a person has typed it: a leading `~` is the home directory. A shell does not expand it inside quotes
+/// or after `=`, and nothing does in a settings file or a service's environment.
+pub fn typed_path(typed: impl AsRef<Path>) -> PathBuf {
+    let typed = typed.as_ref();
+    match (typed.strip_prefix("~"), env::home_dir()) {
+        (Ok(rest), Some(home)) => {
+            // A final separator says that the path is a directory.
+            let has_separator = typed.to_string_lossy().ends_with(std::path::is_separator);
+            let whole = PathBuf::from_iter(home.components().chain(rest.components()));
+            if has_separator { whole.join("") } else { whole }
+        }
+        _ => typed.to_owned(),
+    }
+}
+
+/// Expands text that begins with `~/`. The result uses forward slashes, so that it also works as an exclude pattern.
 pub fn in_home(typed: &str) -> Option<String> {
-    let rest = typed.strip_prefix('~')?.strip_prefix(is_separator)?;
+    let rest = typed.strip_prefix('~')?.strip_prefix(std::path::is_separator)?;
     Some(env::home_dir()?.join(rest).to_string_lossy().replace(MAIN_SEPARATOR, "/"))
 }
 
@@ -28,29 +43,31 @@ pub fn quote(path: &Path) -> String {
     if cfg!(windows) { quote_for_windows(text) } else { quote_for_posix(text) }
 }
 
-/// The options of this program that take no value, and that an advised command may have before its other arguments.
-const FLAGS: [&str; 7] = ["--confirm", "--force", "--merge", "--parents", "--preserve", "--removed", "--two-way"];
-
 /// Returns the arguments of a command of this program, made by replacing each `{}` in `pattern` with the next of
 /// `values`. A value that begins with a dash is placed so that it is not read as an option.
+///
+/// A pattern with a `{}` joins each option to its value, as in `--name={}`, so any other word is positional. A test
+/// parses every such pattern in the source with the command line's own definitions.
 pub fn arguments_of(pattern: &str, values: &[&str]) -> Vec<String> {
     debug_assert_eq!(pattern.matches("{}").count(), values.len(), "{pattern}");
     let mut unused = values.iter().copied();
     let mut arguments: Vec<String> = Vec::new();
     let mut after_separator = Vec::new();
-    let mut previous = "";
     for word in pattern.split(' ') {
         let value = if word.contains("{}") { unused.next().unwrap_or_default() } else { "" };
         let filled = word.replace("{}", value);
-        let is_dashed = word.starts_with("{}") && value.starts_with('-');
-        let is_of_option = previous.starts_with("--") && !FLAGS.contains(&previous) && !word.starts_with("--");
-        match arguments.last_mut() {
-            Some(option) if is_of_option && is_dashed => *option = format!("{option}={filled}"),
-            _ if is_of_option || word.starts_with("--") => arguments.push(filled),
-            _ if is_dashed || !after_separator.is_empty() => after_separator.push(filled),
-            _ => arguments.push(filled),
+        if word.starts_with("--") {
+            match filled.split_once('=') {
+                Some((option, value)) if !value.starts_with('-') => {
+                    arguments.extend([option, value].map(str::to_owned))
+                }
+                _ => arguments.push(filled),
+            }
+        } else if value.starts_with('-') && word.starts_with("{}") || !after_separator.is_empty() {
+            after_separator.push(filled);
+        } else {
+            arguments.push(filled);
         }
-        previous = word;
     }
     if !after_separator.is_empty() {
         arguments.push("--".to_owned());
@@ -125,6 +142,17 @@ mod tests {
         assert_eq!(quote_for_windows(r"C:\$it's".into()), r"'C:\$it''s'");
     }
 
+    #[test]
+    fn only_a_leading_tilde_is_the_home_directory() {
+        let home = env::home_dir().expect("a home directory");
+        assert_eq!(typed_path("~"), home);
+        assert_eq!(typed_path("~/My Documents"), home.join("My Documents"));
+        assert!(typed_path("~/out/").to_string_lossy().ends_with(MAIN_SEPARATOR));
+        for literal in ["./~/a", "~a/b", "a/~", "~$a.docx", ""] {
+            assert_eq!(typed_path(literal), Path::new(literal));
+        }
+    }
+
     #[cfg(unix)]
     #[test]
     fn a_pasted_command_gets_each_value_as_one_argument() {
@@ -138,9 +166,10 @@ mod tests {
         }
         for (pattern, expected) in [
             ("history {}", "history|--|-a b|"),
+            ("rm --now {}", "rm|--now|--|-a b|"),
             ("get --merge {} DIR", "get|--merge|--|-a b|DIR|"),
-            ("backup add {} TARGET --password-file FILE", "backup|add|--password-file|FILE|--|-a b|TARGET|"),
-            ("add PATH --name {} --reread", "add|PATH|--name=-a b|--reread|"),
+            ("backup add {} TARGET --password-file=FILE", "backup|add|--password-file|FILE|--|-a b|TARGET|"),
+            ("add PATH --name={} --reread", "add|PATH|--name=-a b|--reread|"),
         ] {
             assert_eq!(pasted(pattern, &["-a b"]), expected);
         }

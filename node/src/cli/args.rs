@@ -453,7 +453,7 @@ const CONFLICTS: &str = "\
 If two machines change the same file of a two-way folder, one version keeps the file name, and the other becomes a \
 conflict copy beside it. --keep and --keep-both resolve the conflict on all machines, in one version. A database is \
 kept with its log, and a git repository as a whole. PATH is the file or a copy; if one machine has several \
-conflicting versions, PATH selects one.
+conflicting versions, PATH must be the copy to keep.
 
 Examples:
   p2p-node conflicts

@@ -9,6 +9,7 @@ use p2p_node_daemon::{
     settings::DATA_DIR_VARIABLE,
     system_service,
 };
+use p2p_node_platform::shell::typed_path;
 
 use super::text;
 
@@ -61,7 +62,7 @@ pub(super) fn daemon_client(global: &GlobalOptions) -> Result<ApiClient> {
 /// Returns the data directory that an option or the environment names.
 pub(super) fn named_data_dir(global: &GlobalOptions) -> Option<PathBuf> {
     let variable = std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty());
-    global.data_dir.clone().or(variable.map(PathBuf::from))
+    global.data_dir.clone().or(variable.map(typed_path))
 }
 
 /// Makes `path` absolute, because the daemon has its own working directory. Does not resolve symlinks.

@@ -5,11 +5,12 @@ mod options;
 use std::{env, ffi::OsString};
 
 use clap::{
-    Command, CommandFactory as _, FromArgMatches as _, Parser as _,
-    builder::Styles,
+    Command, CommandFactory as _, FromArgMatches as _,
+    builder::{PathBufValueParser, Styles, TypedValueParser as _, ValueParser},
     error::{ContextKind, ContextValue},
 };
 use p2p_node_daemon::error::Kind;
+use p2p_node_platform::shell::typed_path;
 
 use super::{args::Cli, text};
 
@@ -54,11 +55,24 @@ Start with `p2p-node daemon`, or with `p2p-node open` to set up in a browser.
 /// Fails with the help, the version or a usage error.
 pub(super) fn parse(args: Vec<OsString>) -> Result<Cli, clap::Error> {
     // Laying out the help takes longer than most commands, so it is done only if there is something to show.
-    if let Ok(cli) = Cli::try_parse_from(&args) {
-        return Ok(cli);
+    if let Ok(matches) = with_typed_paths(Cli::command()).try_get_matches_from(&args) {
+        return Cli::from_arg_matches(&matches);
     }
     let program = with_layout(args.iter().any(|word| word == "--help"), help_width());
     Cli::from_arg_matches(&program.try_get_matches_from(args).map_err(with_meant_command)?)
+}
+
+/// Makes every path of `command` and its subcommands go through [`typed_path`], so that a new option cannot miss it.
+fn with_typed_paths(command: Command) -> Command {
+    let plain = ValueParser::path_buf().type_id();
+    let command = command.mut_args(|argument| {
+        if argument.get_value_parser().type_id() == plain {
+            argument.value_parser(PathBufValueParser::new().map(typed_path))
+        } else {
+            argument
+        }
+    });
+    command.mut_subcommands(with_typed_paths)
 }
 
 fn help_width() -> usize {
@@ -152,6 +166,24 @@ mod tests {
             let mut program = with_layout(is_long, width);
             program.build();
             check(&mut program, is_long, width);
+        }
+    }
+
+    #[test]
+    fn a_leading_tilde_is_the_home_directory_in_every_path() {
+        for line in [
+            "--data-dir=~/a status",
+            "sync --two-way ~/a",
+            "add ~/a --exclude-from=~/b",
+            "get docs -o ~/a",
+            "mount ~/a",
+            "network forget pi --recovery-file ~/a",
+            "backup add usb usb --password-file=~/a",
+            "daemon --config=~/a",
+        ] {
+            let words = ["p2p-node"].into_iter().chain(line.split(' '));
+            let parsed = format!("{:?}", parse(words.map(OsString::from).collect()).expect(line));
+            assert!(!parsed.contains('~'), "{parsed}");
         }
     }
 }

@@ -5,6 +5,7 @@ use jiff::ZonedDateTime;
 use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
 use p2p_node_content::inspect::{DATE_FORMS, Moment};
 use p2p_node_daemon::error::{Error, Result};
+use p2p_node_platform::shell;
 use p2p_node_vfs::TypedReference;
 
 use super::{
@@ -13,9 +14,9 @@ use super::{
     output::call_for_one,
 };
 
-/// Reads a date or time in this process's zone.
+/// Reads a past date or time in this process's zone.
 pub(super) fn moment(text: &str) -> Result<Moment> {
-    Moment::parse(text, &ZonedDateTime::now())
+    Moment::parse_past(text, &ZonedDateTime::now())
         .map_err(|why| Error::usage(why.to_string()).hint(format!("use a date such as {DATE_FORMS}")))
 }
 
@@ -25,6 +26,10 @@ pub(super) async fn rewrite(command: &mut CliCommand, global: &GlobalOptions) ->
     let must_be_plain = matches!(command, CliCommand::Share(_)) || is_removal && super::question::is_possible();
     edited_references(command).into_iter().for_each(use_slashes);
     for reference in references(command) {
+        // A quoted `~/Documents/a` is a path in a synced folder, as it is without the quotes.
+        if let Some(path) = shell::in_home(reference) {
+            *reference = path;
+        }
         use_slashes(reference);
         let client = daemon_client(global)?;
         let typed = interpret(&client, reference).await?;

@@ -60,6 +60,7 @@ pub fn trials() -> Vec<Trial> {
         trial("only_changed_files_are_read", changes),
         trial("targets_and_names_that_cannot_work_are_refused", refusals),
         trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
+        trial("a_label_is_escaped_once_in_the_metrics", quoted_label),
         trial("files_that_restic_has_cut_short_are_stored_again", repaired_by_restic),
         trial_with("backup::latest_is_right_after_a_clock_was_ahead", &["restic", "python3", "faketime"], wrong_clock),
     ];
@@ -245,6 +246,19 @@ fn refusals() -> Result<(), String> {
     home.run("backup add twin usb --password-file password").expect_code(6);
     home.run("backup run usb").ok();
     assert_eq!(restic(&home, "usb", "dump latest /docs/a"), "1");
+    Ok(())
+}
+
+fn quoted_label() -> Result<(), String> {
+    let address = prometheus::fixed_address();
+    let options = founder().arguments(["--label", r#"Ann's "nas""#, "--metrics", &address.to_string()]);
+    let home = UserHome::new(options.start(), "true");
+    quick_repository(&home, "usb");
+    home.run("backup add usb usb --password-file password").ok();
+    wait_until("the metrics have the label", TIMEOUT, || {
+        let all = request(address, "GET", "/metrics", &[], b"").text();
+        check(all.contains(r#"writer="Ann's \"nas\""}"#), all)
+    });
     Ok(())
 }
 

@@ -38,6 +38,9 @@ pub enum MomentError {
     /// The text gives different dates in month-first (US) and day-first order.
     #[error("{0} can mean {1} or {2}")]
     Ambiguous(String, Date, Date),
+    /// The period has not begun yet.
+    #[error("{0} is in the future")]
+    Future(String),
 }
 
 /// A period of time as precise as the text that it was parsed from: a month, a day, a minute, a second or an instant.
@@ -70,12 +73,19 @@ impl Moment {
             return Err(MomentError::Ambiguous(text.to_owned(), one, other));
         }
         let period = || {
-            let (date, length) =
-                if day.is_empty() && clock.is_some() { (now.date(), 1.day()) } else { days(day, now.date())? };
+            let has_no_day = day.is_empty() && clock.is_some();
+            let (date, length) = if has_no_day { (now.date(), 1.day()) } else { days(day, now.date())? };
             let (time, length, offset) = clock.map_or(Some((Time::midnight(), length, None)), time_of_day)?;
             let zone = offset.map_or_else(|| now.time_zone().clone(), TimeZone::fixed);
-            let start = date.to_datetime(time);
             let instant = |time| zone.to_timestamp(time).ok();
+            let mut start = date.to_datetime(time);
+            if has_no_day {
+                // A time without a day is its last occurrence.
+                start = zone.to_datetime(now.timestamp()).date().to_datetime(time);
+                if instant(start)? > now.timestamp() {
+                    start = start.yesterday().ok()?;
+                }
+            }
             // Across a daylight-saving change, a clock time keeps its fixed length, whereas a day lasts until the next
             // day begins.
             let end = if clock.is_some() {
@@ -86,6 +96,18 @@ impl Moment {
             Some(Self { first: instant(start)?, last: end.checked_sub(1.millisecond()).ok()?, zone })
         };
         period().ok_or_else(unknown)
+    }
+
+    /// Like [`parse`](Self::parse), for a moment in the past. A period that has begun, such as `today`, is one.
+    ///
+    /// # Errors
+    /// Also fails if the period begins after `now`, which is a slip in the year or in the order of day and month.
+    pub fn parse_past(text: &str, now: &ZonedDateTime) -> Result<Self, MomentError> {
+        let moment = Self::parse(text, now)?;
+        if moment.first > now.timestamp() {
+            return Err(MomentError::Future(text.to_owned()));
+        }
+        Ok(moment)
     }
 
     /// Returns whether `text` looks like a date or time, even an ambiguous one.
@@ -282,6 +304,9 @@ mod tests {
             ("yesterday 17:49", "2026-05-09T17:49:59.999+02:00"),
             ("yesterday at 5 pm", "2026-05-09T17:00:59.999+02:00"),
             ("9:05", "2026-05-10T09:05:59.999+02:00"),
+            ("12:30", "2026-05-10T12:30:59.999+02:00"),
+            ("11 pm", "2026-05-09T23:00:59.999+02:00"),
+            ("23:00-11:00", "2026-05-09T23:00:59.999-11:00"),
             ("3d", "2026-05-07T12:30:00.000+02:00"),
             ("6M", "2025-11-10T12:30:00.000+01:00"),
             ("6m", "2026-05-10T12:24:00.000+02:00"),
@@ -310,6 +335,16 @@ mod tests {
         }
         let refusal = Moment::parse("03/05/2026", &now()).unwrap_err();
         assert_eq!(refusal.to_string(), "03/05/2026 can mean 2026-05-03 or 2026-03-05");
+    }
+
+    #[test]
+    fn a_moment_in_the_future_is_refused_where_a_past_one_is_meant() {
+        for text in ["tomorrow", "2062-05-03", "2026-10-05", "today 12:31", "2026-06"] {
+            assert_eq!(Moment::parse_past(text, &now()).unwrap_err(), MomentError::Future(text.to_owned()));
+        }
+        for text in ["now", "today", "2026-05", "12:31", "25 dec"] {
+            Moment::parse_past(text, &now()).expect(text);
+        }
     }
 
     proptest! {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use libp2p::Multiaddr;
+use p2p_node_platform::shell::typed_path;
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{Label, admission::Admission, label::MAX_LABEL_BYTES, site::Site};
 
@@ -124,7 +125,7 @@ pub(super) const OPEN_NETWORK: ValueSyntax<Option<Admission>> = ValueSyntax::new
 pub(super) const JOIN_CODE: ValueSyntax<Option<Admission>> =
     ValueSyntax::new(ValueForm::One("CODE"), |code, _| admission(None, Some(code)), |_| None);
 pub(super) const JOIN_FILE: ValueSyntax<Option<Admission>> =
-    ValueSyntax::new(ValueForm::File, |path, _| admission(None, Some(&read_join_file(path.as_ref())?)), |_| None);
+    ValueSyntax::new(ValueForm::File, |path, _| admission(None, Some(&read_join_file(&typed_path(path))?)), |_| None);
 
 pub(super) const ROLE: ValueSyntax<MachineRole> = plain("full|light");
 pub(super) const LOG_FORMAT: ValueSyntax<LogFormat> = plain("text|json");
@@ -133,7 +134,7 @@ pub(super) const SITE: ValueSyntax<Site> = displayed(ValueForm::One("NAME"), |te
 pub(super) const GROUP: ValueSyntax<String> = displayed(ValueForm::One("GROUP"), |text, _| Ok(text.to_owned()));
 pub(super) const FILE: ValueSyntax<PathBuf> = ValueSyntax::new(
     ValueForm::File,
-    |text, _| if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(text.into()) },
+    |text, _| if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(typed_path(text)) },
     |path| Some(path.display().to_string()),
 );
 

@@ -18,7 +18,7 @@ use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
 };
-use p2p_node_platform::shell::ROOT_EXAMPLE;
+use p2p_node_platform::shell::{ROOT_EXAMPLE, typed_path};
 use serde::Deserialize;
 
 use crate::answer::{JsonAnswer, SentJson, SentQuery, json, lines, query};
@@ -61,9 +61,7 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
 pub(crate) fn absolute(typed: &str) -> Result<PathBuf> {
     let typed = typed.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| typed.strip_prefix(quote)?.strip_suffix(quote));
-    let path = PathBuf::from(unquoted.unwrap_or(typed));
-    let in_home = path.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest)));
-    let path = Some(in_home.unwrap_or(path)).filter(|path| path.is_absolute());
+    let path = Some(typed_path(unquoted.unwrap_or(typed))).filter(|path| path.is_absolute());
     let relative = || {
         Error::usage(format!("\"{typed:.300}\" is not a full path")).hint(format!("start it with {ROOT_EXAMPLE} or ~/"))
     };

@@ -61,11 +61,6 @@ fn seconds(time: &Option<String>) -> i64 {
     time.as_ref().and_then(|time| time.parse::<jiff::Timestamp>().ok()).unwrap_or_default().as_second()
 }
 
-/// Escapes a label value, which the metrics library does not do.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
 struct MetricsWriter<'a>(DescriptorEncoder<'a>);
 
 impl MetricsWriter<'_> {
@@ -119,9 +114,8 @@ impl MetricsWriter<'_> {
     }
 
     fn sites(&mut self, sites: &[SiteReport]) -> fmt::Result {
-        let names = Vec::from_iter(sites.iter().map(|site| escaped(&site.name)));
         let per_site = |value: fn(&SiteReport) -> i64| {
-            zip(names.iter().map(String::as_str), sites.iter().map(move |site| ConstGauge::new(value(site))))
+            sites.iter().map(move |site| (site.name.as_str(), ConstGauge::new(value(site))))
         };
         let can_be_lost = per_site(|site| site.can_be_lost.into());
         self.labelled("site_can_be_lost", "1 if everything has a copy outside the site", None, "site", can_be_lost)?;
@@ -139,7 +133,7 @@ impl MetricsWriter<'_> {
         let name = format!("{PREFIX}_{name}");
         let mut encoder = self.0.encode_descriptor(&name, help, None, ConstGauge::new(0_i64).metric_type())?;
         for backup in backups {
-            let labels = [("backup", escaped(&backup.name)), ("writer", escaped(&backup.label))];
+            let labels = [("backup", backup.name.as_str()), ("writer", backup.label.as_str())];
             ConstGauge::new(value(backup)).encode(encoder.encode_family(&labels)?)?;
         }
         Ok(())

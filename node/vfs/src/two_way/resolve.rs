@@ -68,8 +68,8 @@ struct OpenConflict {
 
 impl Fs {
     /// Resolves the conflict of the file at `reference`, which may also be a conflict copy or a path inside one. If a
-    /// machine has several sides, the reference selects one. `seen` holds the roots of the sides that the user has
-    /// compared.
+    /// machine has several sides, the reference to a copy selects that one. `seen` holds the roots of the sides that the
+    /// user has compared.
     ///
     /// # Errors
     /// Fails if there is no such conflict or side, or a side has changed meanwhile. Nothing is changed then.
@@ -105,7 +105,9 @@ impl Fs {
         }
         let (label, beside) = match choice {
             ConflictChoice::Machine(machine) => {
-                let (kept, label) = self.choose_side(&conflict, machine, &named, shown)?;
+                // The file's own path names the whole conflict, unless the user has chosen among the displayed sides.
+                let selected = (named != conflict.name || seen.is_some()).then_some(&*named);
+                let (kept, label) = self.choose_side(&conflict, machine, selected, shown)?;
                 conflict.keep(kept, &mut transaction);
                 (Some(label), Vec::new())
             }
@@ -196,12 +198,12 @@ impl Fs {
     }
 
     /// Returns the side written by `machine`, and the machine's label on that side. If there are several, returns the
-    /// one that the user `named`.
+    /// `selected` one.
     fn choose_side<'a>(
         &self,
         conflict: &'a OpenConflict,
         machine: &str,
-        named: &str,
+        selected: Option<&str>,
         path: String,
     ) -> Result<(&'a ConflictSide, String)> {
         // The state identifies machines by label, and by id only if they have no label, so translate an id.
@@ -210,7 +212,7 @@ impl Fs {
         let own = conflict.sides.iter().filter_map(|side| Some((side, side.labels.iter().find(is_meant)?.clone())));
         let mut own = Vec::from_iter(own);
         let machine = machine.to_owned();
-        match own.iter().position(|(side, _)| side.name == named) {
+        match own.iter().position(|(side, _)| Some(&*side.name) == selected) {
             Some(at) => Ok(own.swap_remove(at)),
             None if own.len() == 1 => Ok(own.swap_remove(0)),
             None if own.is_empty() => {

@@ -61,6 +61,19 @@ async fn either_side_of_a_file_a_database_or_a_repository_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_machine_that_has_written_both_the_file_and_a_copy_is_ambiguous() {
+    let home = Household::conflicting("put f $m").await;
+    let copy = home.conflict("f").await.copies.remove(0);
+    let machine =
+        home.machines.all().find(|machine| crate::machines::label(*machine) == copy.label).expect("its writer");
+    home.put(machine, "docs/f", "saved once more").await;
+    home.wait_for_file("docs/f", "saved once more").await;
+    let refusal = home.resolve(NAS, "f", json!({ "keep": copy.label })).await.expect_err("which one?");
+    assert!(refusal.message.contains("several conflicting versions"), "{refusal:?}");
+    home.keep(&copy.path, &copy.label).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_path_chooses_among_the_sides_of_one_machine() {
     let mut home = Household::conflicting("put f $m; put g $m").await;
     for folder in ["1", "2"] {

@@ -33,7 +33,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
         let verify = Act::run(this, "backup verify {}", &[name]);
         match state {
             _ if backup.needs_password => {
-                let add = Act::run(this, "backup add {} TARGET --password-file FILE", &[name]);
+                let add = Act::run(this, "backup add {} TARGET --password-file=FILE", &[name]);
                 let remedy = Remedy::when("With the new password in FILE", [add]);
                 found.push(trouble(FindingKind::BackupFailed, "cannot be checked", "failed", remedy));
             }
@@ -103,7 +103,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
         }
         if backup.old_recovery_code {
             let summary = format!("This network's recovery code does not open the backup {name} on {label}");
-            let add = Act::run(this, "backup add {} TARGET --recovery-file FILE", &[name]);
+            let add = Act::run(this, "backup add {} TARGET --recovery-file=FILE", &[name]);
             let outdated = Finding::new(FindingKind::BackupHasOldCode, Warning, summary)
                 .note("Only the earlier network's recovery code and the backup's password do.");
             found.push(outdated.remedy(Remedy::when("With this network's code in FILE", [add])));
@@ -157,7 +157,7 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
         Some(writer) if writer.state != MachineState::Excluded => Act::SwitchOn(vec![writer.into()]).into(),
         _ => Remedy::when(
             "To take it over on another machine",
-            [Act::run(RunOn::Any, "backup add {} TARGET --password-file FILE", &[name])],
+            [Act::run(RunOn::Any, "backup add {} TARGET --password-file=FILE", &[name])],
         ),
     };
     let patience =

@@ -48,7 +48,7 @@ pub struct AdvisedCommand {
     pub arguments: Vec<String>,
     /// The placeholders, such as `PATH`, that the user must fill in. Each one is the end of an argument.
     pub blanks: Vec<&'static str>,
-    /// The template that identifies the command, such as `forget {} --before now`.
+    /// The template that identifies the command, such as `forget {} --before=now`.
     pub pattern: &'static str,
     /// The values substituted into `pattern`.
     pub values: Vec<String>,

@@ -275,7 +275,7 @@ impl<'a> CopyFacts<'a> {
         };
         let mut commands = self.copies_commands(wanted..=wanted, usual);
         if commands.is_empty() {
-            commands.push(Act::run(RunOn::Any, "add PATH --replicas {}", &[&usual.to_string()]));
+            commands.push(Act::run(RunOn::Any, "add PATH --replicas={}", &[&usual.to_string()]));
         }
         Finding::new(FindingKind::FewCopiesWanted, level, summary).remedy(Remedy::when("For more copies", commands))
     }

@@ -46,7 +46,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 }
 
 fn end_login(facts: &Facts, login: &LoginLine, condition: &str) -> Remedy {
-    Remedy::when(condition, [Act::run(facts.this(), "web --end-login {}", &[&login.id])])
+    Remedy::when(condition, [Act::run(facts.this(), "web --end-login={}", &[&login.id])])
 }
 
 fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {

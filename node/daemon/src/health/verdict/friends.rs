@@ -34,12 +34,12 @@ fn apart(facts: &Facts, kind: FindingKind, name: &str, since: &str, port: u16, c
 }
 
 fn keeper_apart(facts: &Facts, BackupLine { name, target, port, apart_since, .. }: &BackupLine) -> Option<Finding> {
-    let connect = Act::run(facts.this(), "backup add {} {} --connect HOST:PORT", &[name, target.as_ref()?]);
+    let connect = Act::run(facts.this(), "backup add {} {} --connect=HOST:PORT", &[name, target.as_ref()?]);
     apart(facts, FindingKind::KeeperApart, name, apart_since.as_ref()?, (*port)?, connect)
 }
 
 fn writer_apart(facts: &Facts, FriendLine { name, port, apart_since, .. }: &FriendLine) -> Option<Finding> {
-    let connect = Act::run(facts.this(), "friend add {} --connect HOST:PORT", &[name]);
+    let connect = Act::run(facts.this(), "friend add {} --connect=HOST:PORT", &[name]);
     apart(facts, FindingKind::FriendApart, name, apart_since.as_ref()?, *port, connect)
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct MemberFacts {
     pub(crate) former_labels: Vec<String>,
     /// The labels of the machines that were removed with `network forget`, and so did not hand over their data.
     pub(crate) forgotten: Vec<String>,
+    /// The labels of the forgotten machines that are running, and trying to connect.
+    pub(crate) waiting: Vec<String>,
     /// Whether this machine's own drain is finished.
     pub(crate) is_drained: bool,
     /// The labels of the machines that were drained or forgotten within the last day.
@@ -47,7 +49,7 @@ pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
 }
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let MemberFacts { key_version, watched, just_left, .. } = &facts.member_list;
+    let MemberFacts { key_version, watched, just_left, waiting, .. } = &facts.member_list;
     let mut remarks = Vec::from_iter(rotation_warning(*key_version));
     if facts.member_list.has_old_token {
         remarks.push(format!(
@@ -60,8 +62,15 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if *watched >= MAX_MACHINES * 3 / 4 {
         remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are monitored: forget those that are gone"));
     }
-    if !just_left.is_empty() {
-        remarks.push(format!("{} left the network", listed(just_left.clone())));
+    let left = Vec::from_iter(just_left.iter().filter(|label| !waiting.contains(label)).cloned());
+    if !left.is_empty() {
+        remarks.push(format!("{} left the network", listed(left)));
+    }
+    for label in waiting {
+        remarks.push(format!(
+            "{label} was forgotten, and is waiting to join again: run `p2p-node network join CODE` on it, or lock it \
+             out if it is no longer yours"
+        ));
     }
     remarks.into_iter().map(|summary| Finding::new(FindingKind::MemberList, Safe, summary)).collect()
 }

@@ -102,7 +102,7 @@ fn from_backup(facts: &Facts, name: &AilingName) -> Option<Remedy> {
     if backups.is_empty() || name.is_removed {
         return None;
     }
-    let restore = Act::run(RunOn::Any, "backup restore TARGET --password-file FILE --only {}", &[&name.name]);
+    let restore = Act::run(RunOn::Any, "backup restore TARGET --password-file=FILE --only={}", &[&name.name]);
     Some(Remedy::when(format!("If the backup {} contains them", backups.join(" or ")), [restore]))
 }
 
@@ -144,14 +144,14 @@ fn store_again(facts: &Facts, AilingName { name, reference, .. }: &AilingName) -
     if name != reference {
         return Remedy::when(condition, [Act::run(RunOn::Any, "add PATH --reread", &[])]);
     }
-    let add = Act::run(RunOn::Any, "add PATH --name {} --reread", &[name]);
+    let add = Act::run(RunOn::Any, "add PATH --name={} --reread", &[name]);
     Remedy::when(condition, [add]).losing("replaces any newer files")
 }
 
 fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {
     let (pattern, loss) = match name.is_removed {
         true => ("rm {} --now", "deletes it from the trash"),
-        false => ("forget {} --before now", "deletes all earlier versions, including readable ones"),
+        false => ("forget {} --before=now", "deletes all earlier versions, including readable ones"),
     };
     let mut acts = Vec::new();
     // Run the command on each publisher. On any other machine it is only a request, which the publisher obeys after its

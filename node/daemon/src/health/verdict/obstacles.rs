@@ -50,7 +50,7 @@ impl Facts {
     }
 
     pub(super) fn if_stolen(&self, machine: &MachineReport) -> Remedy {
-        let lock_out = Act::run(RunOn::Any, "network rotate --without {}", &[self.argument(machine)]);
+        let lock_out = Act::run(RunOn::Any, "network rotate --without={}", &[self.argument(machine)]);
         self.after_a_week(machine, Remedy::when(format!("If {} was stolen", machine.name()), [lock_out]))
     }
 

@@ -17,7 +17,7 @@ pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverv
         findings
             .retain(|finding| !finding.kind.follows_from_isolation() && finding.kind != FindingKind::NeverConnected);
     } else if let Some(isolation) = isolation(facts, &findings) {
-        let is_excluded = facts.status.identity == Some(IdentityFault::ShutOut);
+        let is_excluded = matches!(facts.status.identity, Some(IdentityFault::ShutOut | IdentityFault::Forgotten));
         findings.retain(|finding| !finding.kind.follows_from_isolation());
         findings.extend((!is_excluded).then_some(isolation));
     }

@@ -106,6 +106,14 @@ impl FaultList<'_> {
                 Finding::new(FindingKind::Excluded, Critical, format!("{subject} was locked out of the network"))
                     .remedy(Remedy::new([renew(self.this.into()), Act::JoinAgain(self.this.into())]))
             }
+            IdentityFault::Forgotten => {
+                let summary = format!("{subject} was forgotten, and is waiting to join the network again");
+                Finding::new(FindingKind::Excluded, Critical, summary)
+                    .note(
+                        "It keeps its files, but sends and receives nothing. `p2p-node network code` prints the code.",
+                    )
+                    .remedy(Act::run(self.this, "network join CODE", &[]))
+            }
             IdentityFault::Copied => {
                 let summary = format!("{subject} is a copy of another machine and cannot add files");
                 // Say "the copy" instead of using the label, because the original machine may have the same label.
@@ -235,7 +243,7 @@ impl FaultList<'_> {
             finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
         } else if folder.lacks_room {
             // A folder that fails as a whole does not save deletions either, so the files must be removed with `rm`.
-            let free = [run("rm {}/PATH"), run("forget {} --before now")];
+            let free = [run("rm {}/PATH"), run("forget {} --before=now")];
             let free = Remedy::when(
                 "Deletions in the folder are not saved either. To free the space of files that you have deleted",
                 free,
@@ -276,7 +284,7 @@ impl FaultList<'_> {
     fn files_without_space(&mut self, folder: &SyncLine, file: &SkippedFile) {
         let SyncLine { name, .. } = folder;
         let summary = format!("Some files of {name}{} do not fit into the store; the others are saved", self.place);
-        let forget = Act::run(self.this, "forget {} --before now", &[name]);
+        let forget = Act::run(self.this, "forget {} --before=now", &[name]);
         let free = Remedy::when("If deleted files use that much space", [forget]);
         let lacking = Finding::new(FindingKind::FolderLacksSpace, Warning, summary)
             .note(format!("{}: {}.", file.path, file.reason));

@@ -25,7 +25,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     // A laptop that cannot reach any peer cannot tell whether the version is lost, so it raises no alert.
     let patience = if facts.is_travelling() { Patience::Endless } else { Patience::RepairDelay };
     let mut command = AdvisedCommand::new(this.into(), "gc", &[]);
-    command.arguments.extend(names.iter().flat_map(|name| shell::arguments_of("--give-up {}", &[name])));
+    command.arguments.extend(names.iter().flat_map(|name| shell::arguments_of("--give-up={}", &[name])));
     command.values.extend(names.iter().cloned());
     let give_up = Remedy::when("If the rest of that version is gone for good", [Act::Run(command)])
         .losing(format!("deletes the files that {label} keeps only for the unreadable versions"));

@@ -17,7 +17,10 @@ pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     // A locked-out or copied machine may not publish, so its workers are bound to fail. The finding about its identity
     // gives the only remedy that helps.
-    let is_barred = matches!(facts.status.identity, Some(IdentityFault::ShutOut | IdentityFault::Copied));
+    let is_barred = matches!(
+        facts.status.identity,
+        Some(IdentityFault::ShutOut | IdentityFault::Forgotten | IdentityFault::Copied)
+    );
     for (worker, stall) in &facts.stalled {
         if is_barred && matches!(stall, Stall::Failing | Stall::Blocked) {
             continue;

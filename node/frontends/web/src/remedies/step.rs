@@ -73,7 +73,7 @@ impl RemedyStep {
             "network forget {}" => {
                 Self::with_code(format!("Forget {name}"), |recovery| ForgetMachinesRequest { recovery, machines: all })
             }
-            "network rotate --without {}" => {
+            "network rotate --without={}" => {
                 let request = |recovery| RotateRequest { recovery, without: all };
                 Self {
                     effect: Some(LOCK_OUT_EFFECT),
@@ -85,7 +85,7 @@ impl RemedyStep {
             "unpin {}" => Self::new(format!("Unpin {name}"), UnpinRequest { reference }),
             "rm {}" => Self::new(format!("Remove {name}"), RmRequest { references: all, now: false }),
             "rm {} --now" => Self::new("Delete permanently", RmRequest { references: all, now: true }).only(OWNERS),
-            "forget {} --before now" => {
+            "forget {} --before=now" => {
                 let request = ForgetRequest { reference, before: timestamp_now().as_millisecond() };
                 Self::new("Delete old versions", request)
             }
@@ -121,7 +121,7 @@ impl RemedyStep {
             "backup prune {}" => Self::new(format!("Prune {name}"), BackupPruneRequest { name, dry_run: false })
                 .only(&[Credential::LocalToken]),
             "release {}" => Self::new(format!("Release {name}"), ReleaseRequest { reference }),
-            "web --end-login {}" => {
+            "web --end-login={}" => {
                 let label = node.logins().list().into_iter().find(|login| login.id == name)?.label;
                 Self::new(format!("Log out {label}"), LoginEndRequest { id: name }).only(OWNERS)
             }
