@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::join_all;
 use p2p_node_cluster::copies::archive::HeldVersion;
 use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::boxed;
@@ -37,8 +38,8 @@ pub struct Forgotten {
     pub delay: Duration,
     /// The machines that have versions of their own to drop.
     pub others: BTreeSet<PeerId>,
-    /// The receipt for publishing the request to those machines.
-    pub receipt: Option<Receipt>,
+    /// The receipts for the request to those machines, and for each entry from which this machine has dropped content.
+    pub receipts: Vec<Receipt>,
 }
 
 impl Past<'_> {
@@ -101,10 +102,11 @@ impl Past<'_> {
         let held = self.held(Some(&name))?.into_iter().filter_map(HeldVersion::into_version);
         dropped.extend(held.filter(is_released));
         let trash_trees = self.trash_trees_of(line.current());
-        let mut request = None;
+        let mut published = Vec::new();
         if mode == ForgetMode::Drop {
+            let before = catalogue.own_latest_for(&name);
             if !others.is_empty() {
-                request = Some(catalogue.ask_to_forget(line, below).await?);
+                published.push(catalogue.ask_to_forget(line, below).await?);
             }
             self.release_held(&asked.subject(), &is_released).await?;
             let forget = async {
@@ -116,6 +118,7 @@ impl Past<'_> {
                 Ok(())
             };
             self.with_way_back(&name, forget).await?;
+            published.extend(catalogue.own_latest_for(&name).into_iter().filter(|latest| !before.contains(latest)));
             self.fs.ask_for_erasure().await;
         }
         drop(publisher);
@@ -138,11 +141,9 @@ impl Past<'_> {
             numbers.iter().filter(|number| staying.iter().all(|other| other.version != **number)).count() as u64;
         let delay =
             self.fs.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.fs.deps.trash_period };
-        let receipt = match request {
-            Some(request) => Some(self.fs.confirm(Receipt::of(request), CopyWait::default()).await),
-            None => None,
-        };
-        Ok(Forgotten { name, versions, bytes, delay, others, receipt })
+        let confirmations = published.into_iter().map(|it| self.fs.confirm(Receipt::of(it), CopyWait::default()));
+        let receipts = join_all(confirmations).await;
+        Ok(Forgotten { name, versions, bytes, delay, others, receipts })
     }
 
     /// Adds to `tally` the files in a trash tree that were deleted at or after the Unix time `milliseconds`. Returns

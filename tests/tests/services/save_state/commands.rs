@@ -31,12 +31,13 @@ fn promise_of(command: &str) -> Option<Promise> {
         "status" => Promise::InTable(&[Command::Status]),
         "mkdir" => Promise::Edits(&["mkdir new", "mkdir notes/new"]),
         "mv" => Promise::Edits(&["mv notes/text notes/moved", "mv notes moved"]),
-        "rm" => Promise::Edits(&["rm notes/text", "rm notes"]),
+        "rm" => Promise::Edits(&["rm notes/text", "rm notes", "rm own --now"]),
         "restore" => Promise::Edits(&["restore notes@1", "restore notes@1/text", "restore removed"]),
         "copies" => Promise::Edits(&["copies notes 3"]),
         "release" => Promise::Edits(&["release backed-up"]),
-        "forget" => Promise::Edits(&["forget notes --before now"]),
-        "erase" => Promise::Edits(&["erase notes/text"]),
+        // Another machine has written a version of `notes`, but none of `own`.
+        "forget" => Promise::Edits(&["forget notes --before now", "forget own --before now"]),
+        "erase" => Promise::Edits(&["erase notes/text", "erase own/text"]),
         "import" => Promise::Edits(&["import ~/notes.car --name imported"]),
         "conflicts" => Promise::Edits(&["conflicts docs/a --keep-both"]),
         "network forget" | "network rotate" | "web" => Promise::Revokes,
@@ -82,6 +83,9 @@ async fn with_things_to_edit() -> Household {
     home.wait_for_file("notes/text", "first").await;
     home.check_out(DESK, "notes").await;
     home.save(DESK, "notes", "second").await;
+    for text in ["first", "second"] {
+        home.save(DESK, "own", text).await;
+    }
     home.save(DESK, "removed", "text").await;
     home.rm(DESK, "removed").await;
     home.write(NAS, "backed-up/text", "text");

@@ -140,7 +140,7 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
         paths += " and more";
     }
     let name = display_name(new);
-    let [list, add] = ["ls --removed {}", "add --into {} PATH"].map(|pattern| command(pattern, &[name.as_ref()]));
+    let [list, add] = ["ls --removed {}", "add --into={} PATH"].map(|pattern| command(pattern, &[name.as_ref()]));
     Some(format!(
         "this version removes {files} from {name}: {paths}; see `{list}`. `{add}` adds files and removes none"
     ))

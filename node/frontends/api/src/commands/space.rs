@@ -74,7 +74,7 @@ impl ForgetRequest {
     async fn run(self, node: LocalNode, mode: ForgetMode) -> CommandResult<ForgetReport> {
         let fs = node.fs();
         let before = self.before.try_into().unwrap_or(0);
-        let Forgotten { name, versions, bytes, delay, others, receipt } =
+        let Forgotten { name, versions, bytes, delay, others, receipts } =
             fs.past().forget(&self.reference, before, mode).await?;
         let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
         Ok(single_item(ForgetReport {
@@ -86,7 +86,7 @@ impl ForgetRequest {
             freed: rfc3339_in(delay),
             waits_for: waits_for.collect(),
             archives: node.status().other_archives(),
-            short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
+            short: receipts.iter().find_map(|receipt| receipt::plain(fs, receipt).short),
         }))
     }
 }
