@@ -48,7 +48,9 @@ pub(crate) use self::{
     checkout::put_back_time,
     groups::{OBJECTS, is_database_log, is_unfinished},
 };
-use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
+use self::{
+    editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub, patterns::disk_ignores_case,
+};
 use crate::scan_cache::{MARKER, OTHER_USER_SCANS};
 
 pub(crate) const NOT_UTF8: &str = "its name is not UTF-8; rename it";
@@ -236,7 +238,13 @@ pub fn is_excluded_path(top: &Path, exclude: &[String], path: &[String]) -> bool
         let above = &path[..depth];
         let place = top.join(above.join("/"));
         let Ok(directory) = Dir::open(&place) else { return false };
-        let own = PatternList::of_file(&PatternList::read_text(&directory).unwrap_or_default(), &place);
+        let own = PatternList::of_file_in(&PatternList::read_text(&directory).unwrap_or_default(), &directory, &place);
+        let is_listed = |name: &str| DirectoryListing::read(&directory).is_ok_and(|listing| listing.has(name));
+        if (filter.has_patterns() || !own.is_empty())
+            && let Some(ignores_case) = disk_ignores_case(&directory, [&**name].into_iter(), is_listed)
+        {
+            filter.set_case(above, ignores_case);
+        }
         let is_repository = REPOSITORY_ENTRIES.iter().all(|entry| directory.status_of(entry).is_ok());
         filter.set_directory(above, DirectoryRules { own, is_repository, ..DirectoryRules::default() });
         if let Some(database) = database_of(name)

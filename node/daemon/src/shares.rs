@@ -16,12 +16,12 @@ use std::{
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock, wording::counted};
-use p2p_node_vfs::{GapKind, GrantState, OmittedEntries, PathAnchor, SaveGap, SaveState};
+use p2p_node_vfs::{FsError, GapKind, GrantState, OmittedEntries, PathAnchor, SaveGap, SaveState, ViewedEntry};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub(crate) use self::table::ShareTable;
-use self::table::{MAX_LINKS, ShareLink, id_of};
+use self::table::{LinkSharer, MAX_LINKS, ShareLink, id_of};
 use crate::{
     calendar::DAY,
     error::{Error, Result},
@@ -125,17 +125,20 @@ impl LocalNode {
         })?;
         let (anchor, reference) = self.fs().anchor(reference).await?;
         if self.shares().table.borrow().is_full(unix_seconds(), self.key_version()) {
-            return Err(Error::refused(format!("There are too many links: at most {MAX_LINKS} can be active"))
+            let limit = format!("at most {MAX_LINKS} can be active, or fewer if their folders have very many patterns");
+            return Err(Error::refused(format!("There are too many links: {limit}"))
                 .hint("`p2p-node share` lists them, and `p2p-node share --stop` revokes one"));
         }
         let secret = format!("{:032x}", rand::random::<u128>());
         let login = self.fs().login_mark().map(|login| self.creator_mark(&login.id));
-        let link = ShareLink { secret, reference, anchor, key_version: self.key_version(), login };
+        let exclude = self.fs().synced_patterns(anchor.name().unwrap_or_default()).await?;
+        let sharer = Some(LinkSharer { peer: self.fs().local().to_string(), exclude });
+        let link = ShareLink { secret, reference, anchor, key_version: self.key_version(), login, sharer };
         let until = unix_seconds() + lifetime.as_secs();
         let mut line = share_line(&origin, &link, until);
         line.reach = reach;
         line.warnings.extend(reach.map(reach_warning));
-        line.warnings.extend(self.omitted_warning(&link.anchor).await);
+        line.warnings.extend(self.omitted_warning(&link).await);
         line.warnings.extend(self.unsaved_warning(&link.anchor).await);
         if !self.fs().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
@@ -146,8 +149,8 @@ impl LocalNode {
     }
 
     /// Returns a warning that says how many entries a new link does not serve, if any.
-    async fn omitted_warning(&self, anchor: &PathAnchor) -> Option<String> {
-        let shared = self.fs().view_anchor(anchor).await.ok()?.without_hidden().await.ok()?;
+    async fn omitted_warning(&self, link: &ShareLink) -> Option<String> {
+        let shared = self.view_link(link).await.ok()?;
         let OmittedEntries { count, example, is_complete } = shared.omitted().await;
         let at_least = if is_complete { "" } else { "at least " };
         let items = counted(count, "hidden or excluded item");
@@ -247,12 +250,29 @@ impl LocalNode {
         saved
     }
 
-    /// Returns the anchor of the link with this secret, and its expiry time in Unix seconds.
+    /// Returns what the link with this secret shows, and its expiry time in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails if the link is active, but its content or its patterns cannot be read.
     #[boxed]
-    pub async fn shared(&self, secret: &str) -> Option<(PathAnchor, u64)> {
+    pub async fn shared(&self, secret: &str) -> Result<Option<(ViewedEntry, u64)>, FsError> {
         self.refresh_shares().await;
-        let table = self.shares().table.borrow();
-        table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.anchor.clone(), until))
+        let found = {
+            let table = self.shares().table.borrow();
+            table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until))
+        };
+        let Some((link, until)) = found else { return Ok(None) };
+        Ok(Some((self.view_link(&link).await?, until)))
+    }
+
+    async fn view_link(&self, link: &ShareLink) -> Result<ViewedEntry, FsError> {
+        let shared = self.fs().view_anchor(&link.anchor).await?;
+        let mut lists = Vec::from_iter(link.sharer.iter().map(|sharer| sharer.exclude.clone()));
+        // The sharing machine also knows the patterns that it has got since.
+        if link.sharer.as_ref().is_none_or(|sharer| sharer.peer == self.fs().local().to_string()) {
+            lists.push(self.fs().synced_patterns(&shared.view.tree().name).await?);
+        }
+        shared.without_hidden(&lists).await
     }
 
     fn open_links(&self) -> Vec<(ShareLink, u64)> {

@@ -195,3 +195,23 @@ async fn conflicted_copy_stays_private_and_a_paused_folder_warns_its_sharer() {
     let line = nas.library.share("docs", std::time::Duration::from_secs(60)).await.unwrap();
     assert!(line.warnings.concat().contains("paused"), "{line:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_hides_what_the_sharing_machine_excludes_on_every_machine() {
+    let home = Household::found(2).await;
+    home.sh(DESK, "put trip/plan 1; put trip/Passwords 2; put trip/diary 3; put trip/film 4");
+    home.sync_with(DESK, json!({})).await.unwrap();
+    home.sync_with(NAS, json!({ "options": { "exclude": ["film"] } })).await.unwrap();
+    home.sync_with(DESK, json!({ "options": { "exclude": ["passwords"] } })).await.unwrap();
+    let link = home.on(DESK).share("docs/trip").await.unwrap();
+    for machine in [DESK, NAS] {
+        assert_eq!(home.visit(machine, &format!("{link}/Passwords")).await, Err(404));
+        assert_eq!(home.visit(machine, &format!("{link}/film")).await.as_deref(), Ok("4\n"));
+    }
+
+    let listing = async || home.on(DESK).http(Login::Friend, &format!("GET {link}/"), "").await.unwrap();
+    assert!(listing().await.contains("diary"));
+    home.sync_with(DESK, json!({ "options": { "exclude": ["passwords", "diary"] } })).await.unwrap();
+    assert_eq!(home.visit(DESK, &format!("{link}/diary")).await, Err(404));
+    assert!(!listing().await.contains("diary"));
+}

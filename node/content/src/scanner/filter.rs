@@ -7,6 +7,7 @@ mod stashed_files;
 mod stashes;
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     path::Path,
     sync::{Arc, Mutex},
@@ -25,6 +26,7 @@ use super::{
     litter::{collects_other_files, is_litter},
     may_be_database,
     memory::ActiveMemory,
+    patterns::LineRules,
 };
 
 /// A version of a directory's pattern file that is not on the disk.
@@ -60,6 +62,9 @@ struct FilterRules {
     /// The rules of each directory, keyed by depth and then by path, so that a deep entry needs lookups only at depths
     /// that have rules.
     directories: BTreeMap<usize, HashMap<Vec<String>, DirectoryRules>>,
+    /// Whether the disk ignores case at and below a directory. Only a directory that differs from its parent is
+    /// listed.
+    case_changes: HashMap<Vec<String>, bool>,
     /// The `--only` paths, in composed Unicode form. If there are any, only they and the directories and pattern files
     /// above them are synced.
     only: Vec<Vec<String>>,
@@ -88,6 +93,8 @@ struct FilterQuery<'a> {
     obeys_others: bool,
     /// The depth of the git repository that contains the entry, if that repository is read as a single unit.
     repository: Option<usize>,
+    /// Collects the mistyped lines that were meant to exclude the entry.
+    mistyped: Option<&'a RefCell<BTreeSet<String>>>,
 }
 
 impl<'a> FilterQuery<'a> {
@@ -100,6 +107,7 @@ impl<'a> FilterQuery<'a> {
             obeys_edits: true,
             obeys_others: true,
             repository: None,
+            mistyped: None,
         }
     }
 
@@ -122,6 +130,23 @@ impl FilterRules {
     fn above<'a>(&'a self, directory: &'a [String]) -> impl Iterator<Item = (usize, &'a DirectoryRules)> {
         let levels = self.directories.range(..=directory.len()).rev();
         levels.filter_map(|(depth, level)| Some((*depth, level.get(&directory[..*depth])?)))
+    }
+
+    fn ignores_case(&self, directory: &[String]) -> bool {
+        let mut nearest_first = (0..=directory.len()).rev().map(|depth| &directory[..depth]);
+        !self.case_changes.is_empty() && nearest_first.find_map(|path| self.case_changes.get(path)) == Some(&true)
+    }
+
+    /// Returns whether the mistyped `line` applies as it was meant, which it does until the user confirms otherwise.
+    fn corrects(&self, line: &str, query: FilterQuery<'_>) -> bool {
+        let is_confirmed = self.memory.as_ref().is_some_and(|memory| memory.takes_literally(line));
+        if is_confirmed || query.last_hold < Some(HoldCause::Mistyped) {
+            return false;
+        }
+        if let Some(mistyped) = query.mistyped {
+            mistyped.borrow_mut().insert(line.to_owned());
+        }
+        true
     }
 
     fn excludes(&self, query: FilterQuery<'_>) -> bool {
@@ -150,12 +175,13 @@ impl FilterRules {
     /// Returns the cause of the hold if an entry is excluded only by held patterns, which apply until the user confirms
     /// dropping them.
     fn hold_on(&self, query: FilterQuery<'_>) -> Option<HoldCause> {
-        use HoldCause::{Arrived, CheckedOut, Moved, Omitted, Syncthing, Vanished};
+        use HoldCause::{Arrived, CheckedOut, Mistyped, Moved, Omitted, Syncthing, Vanished};
         let excludes = |last_hold| self.excludes(FilterQuery { last_hold, ..query });
         if !self.has_chosen(query) || excludes(None) {
             return None;
         }
-        [Syncthing, Arrived, Vanished, CheckedOut, Omitted, Moved].into_iter().find(|cause| excludes(Some(*cause)))
+        let causes = [Mistyped, Syncthing, Arrived, Vanished, CheckedOut, Omitted, Moved];
+        causes.into_iter().find(|cause| excludes(Some(*cause)))
     }
 
     /// Matches an entry against the configured patterns, and then against the pattern files from the nearest upwards.
@@ -172,12 +198,15 @@ impl FilterRules {
             .find(|(depth, rules)| rules.is_repository && is_vital(&path[*depth..]))
             .map(|(depth, _)| depth)
             .or(query.repository);
+        let ignores_case = self.ignores_case(query.directory);
+        let is_corrected = |line: &str| self.corrects(line, query);
         let ask = |list: &PatternList, depth: usize| {
             let counts = |line: &str| match repository {
                 Some(end) if depth < end => names_directory(line, path[end - 1]),
                 _ => true,
             };
-            list.verdict(&path[depth..], query.is_directory, &counts)
+            let rules = LineRules { counts: &counts, is_corrected: &is_corrected, ignores_case };
+            list.verdict(&path[depth..], query.is_directory, rules)
         };
         if min_depth.is_none() {
             let is_left_out = |folder: &InnerFolder| folder.is_left_out && folder.path == path;
@@ -297,6 +326,15 @@ impl FolderFilter {
         }
     }
 
+    /// Records whether the disk ignores case in the directory at `path`.
+    pub(super) fn set_case(&self, path: &[String], ignores_case: bool) {
+        let rules = &mut *lock(&self.0);
+        rules.case_changes.remove(path);
+        if rules.ignores_case(path) != ignores_case {
+            rules.case_changes.insert(path.to_vec(), ignores_case);
+        }
+    }
+
     /// Returns the `--only` paths, in composed Unicode form.
     pub fn only(&self) -> Vec<Vec<String>> {
         lock(&self.0).only.clone()
@@ -318,7 +356,8 @@ impl FolderFilter {
         let rules = &mut *lock(&self.0);
         let query = FilterQuery::new(directory, name, is_directory);
         if !rules.unmatched.is_empty() {
-            rules.given.note_matches(&query.path(), is_directory, &mut rules.unmatched);
+            let ignores_case = rules.ignores_case(directory);
+            rules.given.note_matches(&query.path(), is_directory, ignores_case, &mut rules.unmatched);
         }
         !rules.has_chosen(query) || rules.excludes(query)
     }
@@ -341,6 +380,15 @@ impl FolderFilter {
         };
         self.excludes(directory, name, is_directory)
             || !is_directory && database_of(name).is_some_and(is_excluded_database)
+    }
+
+    /// Returns whether an excluded entry may still arrive from another machine. That is so if only a mistyped line was
+    /// meant to exclude it, and this disk has no such entry: the user would otherwise never be asked about it.
+    pub fn may_arrive(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
+        let rules = lock(&self.0);
+        let is_withheld = |memory: &ActiveMemory| memory.withheld.contains_key(&[directory, &[name.into()]].concat());
+        rules.hold_on(FilterQuery::new(directory, name, is_directory)) == Some(HoldCause::Mistyped)
+            && !rules.memory.as_ref().is_some_and(is_withheld)
     }
 
     /// Returns whether a pattern excludes the file `name` in an included directory.

@@ -31,8 +31,8 @@ pub fn match_patterns(text: &str, top: &Path, path: &[String]) {
     let names = Vec::from_iter(path.iter().map(String::as_str));
     for list in [PatternList::of_file(text, top), PatternList::of_syncthing(text, top), PatternList::given(&given, top)]
     {
-        list.verdict(&names, false, &|_| true);
-        list.verdict(&names, true, &|_| true);
-        list.inside(path);
+        list.excludes(&names, false);
+        list.excludes(&names, true);
+        list.inside(path, true);
     }
 }

@@ -6,12 +6,14 @@
 //! additional version of the directory's pattern file. A hold ends when the user confirms, or when a full scan shows
 //! that it excludes nothing.
 //!
+//! What a mistyped line was meant to exclude is held in the same way, for as long as that line exists.
+//!
 //! A pattern is remembered only after a scan has seen it. A directory that is copied and then deleted is not recognised
 //! as renamed.
 
 mod stashes;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -25,11 +27,13 @@ const MAX_MISSING: usize = 1024;
 /// was meant to exclude.
 pub(super) const UNREADABLE_SYNCTHING: &str = "*";
 
-/// Why patterns that the folder no longer has are *held*, which means that they apply until the user confirms. An entry
+/// Why patterns that the folder does not have are *held*, which means that they apply until the user confirms. An entry
 /// that several holds exclude is attributed to the first cause in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldCause {
+    /// A line has a slip, and these are the patterns that it was probably meant to be.
+    Mistyped,
     /// The patterns come from the `.stignore` file that the folder had when it was first synced.
     Syncthing,
     /// Another machine has replaced the pattern file.
@@ -47,10 +51,11 @@ pub enum HoldCause {
 }
 
 impl HoldCause {
-    /// Returns whether one confirmation from the user covers both causes. `.stignore`, omitted patterns and stashes
-    /// each have their own prompt.
+    /// Returns whether one confirmation from the user covers both causes. Slips, `.stignore`, omitted patterns and
+    /// stashes each have their own prompt.
     pub fn is_asked_with(self, other: Self) -> bool {
-        [Self::Syncthing, Self::Omitted, Self::Stashed].into_iter().all(|own| (self == own) == (other == own))
+        let separate = [Self::Mistyped, Self::Syncthing, Self::Omitted, Self::Stashed];
+        separate.into_iter().all(|own| (self == own) == (other == own))
     }
 }
 
@@ -108,6 +113,9 @@ pub struct PatternMemory {
     /// The git stashes that have been examined, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stashes: Vec<RememberedStash>,
+    /// The lines that look mistyped, but that the user has confirmed as they are written.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    literal: BTreeSet<String>,
 }
 
 impl PatternMemory {
@@ -146,6 +154,7 @@ impl PatternMemory {
         self.syncthing = self.syncthing.or(other.syncthing);
         let stashes = Vec::from_iter(other.stashes.into_iter().filter(|stash| !self.stashes.contains(stash)));
         self.stashes.extend(stashes);
+        self.literal.extend(other.literal);
         self
     }
 
@@ -154,7 +163,7 @@ impl PatternMemory {
     #[must_use]
     pub fn holds_only(mut self) -> Self {
         self.directories.retain(|_, directory| directory.missed.is_none() && !directory.held.is_empty());
-        Self { stashes: Vec::new(), ..self }
+        Self { stashes: Vec::new(), literal: BTreeSet::new(), ..self }
     }
 
     /// Returns the held patterns, each with the path of its directory.
@@ -168,7 +177,7 @@ impl PatternMemory {
 
     /// Returns whether there is nothing to remember.
     pub fn is_empty(&self) -> bool {
-        self.directories.is_empty() && self.syncthing.is_none() && self.stashes.is_empty()
+        self.directories.is_empty() && self.syncthing.is_none() && self.stashes.is_empty() && self.literal.is_empty()
     }
 }
 
@@ -198,6 +207,10 @@ pub(super) struct ActiveMemory {
     /// The ids of the held stashes that were found since the last full scan began.
     found_stashes: HashSet<String>,
     pub(super) withheld: WithheldPaths,
+    /// The mistyped lines that have withheld an entry since the last full scan began.
+    found_slips: BTreeSet<String>,
+    /// Those of the last finished full scan, about which the user is being asked.
+    asked_slips: BTreeSet<String>,
     has_changed: bool,
     /// Whether the folder has been scanned before, so that a pattern file missing from the memory must be new.
     has_scanned: bool,
@@ -222,6 +235,20 @@ impl ActiveMemory {
         self.by_path.entry(self.memory.directories[&number].path.clone()).or_insert(number);
         self.has_changed = true;
         self.is_unsettled = true;
+    }
+
+    /// Returns whether the user has confirmed that the `line`, which looks mistyped, means only what it says.
+    pub(super) fn takes_literally(&self, line: &str) -> bool {
+        self.memory.literal.contains(line)
+    }
+
+    /// Records an entry that only held patterns exclude. `slips` are the mistyped lines that were meant to exclude it.
+    pub(super) fn withhold(&mut self, path: Vec<String>, cause: HoldCause, slips: BTreeSet<String>) {
+        self.withheld.insert(path, cause);
+        if cause == HoldCause::Mistyped {
+            self.is_unsettled |= !slips.is_subset(&self.asked_slips);
+            self.found_slips.extend(slips);
+        }
     }
 
     pub(super) fn has_directories(&self) -> bool {
@@ -316,12 +343,13 @@ impl ActiveMemory {
 
     fn has_holds(&self) -> bool {
         let holds = |directory: &RememberedDirectory| directory.missed.is_none() && !directory.held.is_empty();
-        self.memory.syncthing.is_some() || self.memory.directories.values().any(holds)
+        self.memory.syncthing.is_some() || !self.asked_slips.is_empty() || self.memory.directories.values().any(holds)
     }
 
     pub(super) fn begin_whole_scan(&mut self) {
         self.listed.clear();
         self.found_stashes.clear();
+        self.found_slips.clear();
         self.withheld.clear();
     }
 
@@ -351,6 +379,7 @@ impl ActiveMemory {
             directories.remove(identity);
         }
         self.ask_about_found_stashes();
+        self.asked_slips = self.found_slips.clone();
         self.by_path.retain(|_, identity| self.listed.contains(identity));
         self.has_changed |= self.memory != before;
         self.is_unsettled = false;
@@ -363,11 +392,11 @@ impl ActiveMemory {
         for directory in self.memory.directories.values_mut() {
             directory.held.retain(|hold| !hold.is_asked || !hold.cause.is_asked_with(cause));
         }
-        if cause == HoldCause::Syncthing {
-            self.memory.syncthing = None;
-        }
-        if cause == HoldCause::Stashed {
-            self.release_stashes();
+        match cause {
+            HoldCause::Mistyped => self.memory.literal.append(&mut self.asked_slips),
+            HoldCause::Syncthing => self.memory.syncthing = None,
+            HoldCause::Stashed => self.release_stashes(),
+            _ => {}
         }
         self.has_changed = true;
     }

@@ -3,15 +3,17 @@
 //! The last matching pattern wins, `!` re-includes, and a pattern file applies to its directory and everything below.
 //! Patterns given as options override pattern files, and deeper files override shallower ones. Names and patterns are
 //! compared in composed Unicode form. Where users commonly intend more than git's syntax expresses, a line has
-//! additional [readings](PatternLine), and matches if any of them does.
+//! additional [readings](PatternLine), and matches if any of them does. A line with one of the known [`slips`] also
+//! matches what it was meant to, unless the caller rules that out.
 
+mod case;
 mod index;
 pub(super) mod merge;
 pub(super) mod slips;
 pub(super) mod syncthing;
 mod whole_paths;
 
-use std::{borrow::Cow, collections::BTreeSet, fs::File, io::Read as _, path::Path};
+use std::{borrow::Cow, collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::OnceLock};
 
 use gix_glob::{
     Pattern,
@@ -24,6 +26,7 @@ use p2p_node_util::{
     plain_text::{self, composed},
 };
 
+pub(super) use self::case::disk_ignores_case;
 use self::{
     index::PatternIndex,
     whole_paths::{below_place, guesses_from_elsewhere},
@@ -38,6 +41,8 @@ pub const MAX_PATTERN_BYTES: u64 = 1 << 20;
 /// Maximum number of alternatives that the braces in one line may expand to. Beyond that, the braces are matched
 /// literally.
 const MAX_ALTERNATIVES: usize = 256;
+/// Maximum number of `#include` lines of one pattern file whose files are read.
+const MAX_INCLUDED: usize = 8;
 /// Names of Synology's system folders. They are treated as patterns, although git would read them as comments.
 const NO_COMMENTS: [&str; 2] = ["#recycle", "#snapshot"];
 
@@ -67,6 +72,8 @@ struct PatternLine {
     case: Case,
     /// Whether paths are converted to lower case before matching. Unlike `case`, this also covers non-ASCII letters.
     is_lower_case: bool,
+    /// The excluding lines that this one was probably meant to be, if it is mistyped.
+    corrections: Vec<PatternLine>,
 }
 
 impl PatternLine {
@@ -81,13 +88,19 @@ impl PatternLine {
             readings,
             case: Case::Sensitive,
             is_lower_case: false,
+            corrections: Vec::new(),
         }
     }
 
     /// Parses a line of the pattern file in the directory `place`. In addition to git's syntax, the line may have
     /// Syncthing's prefixes, start with the path of that directory, end in a comment, or contain literal brackets.
     fn of_file(text: &str, place: &Path) -> Self {
-        Self::read(text, place, true)
+        let line = if is_comment(text) { Self::new(text, "") } else { Self::read(text, place, true) };
+        line.corrected_to(&slips::corrections_of(text, place), place)
+    }
+
+    fn corrected_to(self, corrections: &[String], place: &Path) -> Self {
+        Self { corrections: corrections.iter().map(|meant| Self::read(meant, place, true)).collect(), ..self }
     }
 
     /// Parses a configured pattern of the folder at `top`. Unlike a pattern file, it was written for this machine, so a
@@ -95,7 +108,8 @@ impl PatternLine {
     fn given(text: &str, top: &Path) -> Self {
         let pattern = PatternList::without_top(text, top);
         let is_elsewhere = Path::new(text).is_absolute() && Path::new(text).parent().is_some_and(Path::exists);
-        Self { text: text.to_owned(), ..Self::read(&pattern, top, !is_elsewhere) }
+        let line = Self { text: text.to_owned(), ..Self::read(&pattern, top, !is_elsewhere) };
+        line.corrected_to(&slips::corrections_of(&pattern, top), top)
     }
 
     fn read(text: &str, place: &Path, may_be_moved: bool) -> Self {
@@ -154,6 +168,10 @@ impl PatternLine {
     }
 }
 
+fn is_comment(line: &str) -> bool {
+    line.starts_with('#') && !NO_COMMENTS.contains(&line.trim_end_matches([' ', '/']))
+}
+
 fn is_match(pattern: &Pattern, path: &str, is_directory: bool, case: Case) -> bool {
     let name_at = path.rfind('/').map(|at| at + 1);
     let mode = wildmatch::Mode::NO_MATCH_SLASH_LITERAL;
@@ -169,6 +187,21 @@ struct PatternSplit {
     rest: String,
 }
 
+/// How the lines of a [`PatternList`] apply to one entry.
+#[derive(Clone, Copy)]
+pub(super) struct LineRules<'a> {
+    /// Returns whether the line with this text applies at all.
+    pub(super) counts: &'a dyn Fn(&str) -> bool,
+    /// Returns whether the mistyped line with this text applies as it was meant. It is called only if that would
+    /// exclude the entry.
+    pub(super) is_corrected: &'a dyn Fn(&str) -> bool,
+    pub(super) ignores_case: bool,
+}
+
+impl LineRules<'_> {
+    const ALL: Self = Self { counts: &|_| true, is_corrected: &|_| true, ignores_case: false };
+}
+
 /// The patterns of one file, or those given for a whole tree.
 #[derive(Clone, Default, Debug)]
 pub struct PatternList {
@@ -176,6 +209,8 @@ pub struct PatternList {
     line_index: PatternIndex,
     splits: Vec<PatternSplit>,
     split_index: PatternIndex,
+    /// The same lines in lower case. They are parsed when the list is first used on a disk that ignores case.
+    lower_case: OnceLock<Box<PatternList>>,
 }
 
 impl PatternList {
@@ -186,39 +221,67 @@ impl PatternList {
     }
 
     fn push(&mut self, line: PatternLine) {
-        let is_exact = line.case == Case::Sensitive && !line.is_lower_case;
-        line.readings.iter().for_each(|reading| self.line_index.insert(reading, is_exact, self.lines.len()));
-        for split in line.splits() {
-            self.split_index.insert(&split.directory, is_exact, self.splits.len());
-            self.splits.push(split);
+        for form in std::iter::once(&line).chain(&line.corrections) {
+            let is_exact = form.case == Case::Sensitive && !form.is_lower_case;
+            form.readings.iter().for_each(|reading| self.line_index.insert(reading, is_exact, self.lines.len()));
+            for split in form.splits() {
+                self.split_index.insert(&split.directory, is_exact, self.splits.len());
+                self.splits.push(split);
+            }
         }
         self.lines.push(line);
     }
 
+    /// Returns the list and the text with which to match `path`.
+    fn prepare(&self, path: &[impl AsRef<str>], ignores_case: bool) -> (&Self, String) {
+        if !ignores_case {
+            return (self, joined(path));
+        }
+        let in_lower_case = || Box::new(Self::new(self.lines.iter().map(PatternLine::in_lower_case).collect()));
+        (self.lower_case.get_or_init(in_lower_case), case::lower_case(&joined(path)))
+    }
+
     /// Rewrites the patterns that name paths through the directory `path` as the text of a pattern file inside that
     /// directory. Returns `None` if none of them excludes anything.
-    pub(super) fn inside(&self, path: &[String]) -> Option<String> {
+    pub(super) fn inside(&self, path: &[String], ignores_case: bool) -> Option<String> {
         if self.splits.is_empty() {
             return None;
         }
-        let path = joined(path);
-        let candidates = self.split_index.candidates(&path).into_iter().map(|at| &self.splits[at]);
+        let (list, path) = self.prepare(path, ignores_case);
+        let candidates = list.split_index.candidates(&path).into_iter().map(|at| &list.splits[at]);
         let through = candidates.filter(|split| is_match(&split.directory, &path, true, split.case));
         let lines: Vec<_> = through.map(|split| &*split.rest).collect();
         lines.iter().any(|line| !line.starts_with('!')).then(|| lines.join("\n"))
     }
 
-    /// Parses `text` as the pattern file of the directory `place`.
+    /// Parses `text` as the pattern file of the directory `place`. Blocks.
     pub fn of_file(text: &str, place: &Path) -> Self {
-        Self::new(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
+        Self::with_included(text, place, |_| None)
+    }
+
+    /// Like [`of_file`](Self::of_file), for a file that is in `directory` now. An `#include` line is only a comment,
+    /// but was meant to apply the file that it names. Blocks.
+    pub(super) fn of_file_in(text: &str, directory: &Dir, place: &Path) -> Self {
+        let mut turns = 0..MAX_INCLUDED;
+        Self::with_included(text, place, |file| turns.next().and_then(|_| Self::read_file(directory, file).ok()))
+    }
+
+    fn with_included(text: &str, place: &Path, mut read: impl FnMut(&str) -> Option<String>) -> Self {
+        let parse = |text: &str| {
+            let line = PatternLine::of_file(text, place);
+            let Some(included) = slips::included_file(text).and_then(&mut read) else { return line };
+            let excluding = Self::lines(&included).filter(|line| !line.starts_with('!')).map(str::to_owned);
+            line.corrected_to(&excluding.collect::<Vec<_>>(), place)
+        };
+        let is_used =
+            |line: &PatternLine| !(line.text.is_empty() || is_comment(&line.text)) || !line.corrections.is_empty();
+        Self::new(text.lines().map(parse).filter(is_used).collect())
     }
 
     /// Returns the lines of a pattern file that are neither empty nor comments. As in git, a lone CR ends no
     /// line, because it is part of macOS's name `Icon\r`.
     pub fn lines(text: &str) -> impl Iterator<Item = &str> {
-        let is_comment =
-            |line: &str| line.starts_with('#') && !NO_COMMENTS.contains(&line.trim_end_matches([' ', '/']));
-        text.lines().filter(move |line| !line.is_empty() && !is_comment(line))
+        text.lines().filter(|line| !line.is_empty() && !is_comment(line))
     }
 
     /// Parses the configured patterns of the folder at `top`. A leading `#` does not start a comment, and a pattern may
@@ -252,29 +315,45 @@ impl PatternList {
         self.lines.iter().any(|line| line.text.contains(PATTERN_FILE))
     }
 
-    /// Matches `path`, which is relative to the list's directory, against the lines for which `counts` returns true.
-    /// Returns `Some(true)` if the entry is excluded, `Some(false)` if it is re-included, and `None` if no line
-    /// matches.
-    pub(super) fn verdict(&self, path: &[&str], is_directory: bool, counts: &dyn Fn(&str) -> bool) -> Option<bool> {
+    /// Matches `path`, which is relative to the list's directory. Returns `Some(true)` if the entry is excluded,
+    /// `Some(false)` if it is re-included, and `None` if no line matches.
+    pub(super) fn verdict(&self, path: &[&str], is_directory: bool, rules: LineRules<'_>) -> Option<bool> {
         if self.lines.is_empty() {
             return None;
         }
-        let path = joined(path);
-        let mut candidates = self.line_index.candidates(&path).into_iter().map(|at| &self.lines[at]);
-        let last = candidates.rfind(|line| counts(&line.text) && line.matches(&path, is_directory))?;
-        Some(!last.is_negated)
+        let (list, path) = self.prepare(path, rules.ignores_case);
+        let candidates = list.line_index.candidates(&path).into_iter().map(|at| &list.lines[at]);
+        candidates.rev().filter(|line| (rules.counts)(&line.text)).find_map(|line| {
+            if line.matches(&path, is_directory) {
+                return Some(!line.is_negated);
+            }
+            let was_meant = line.corrections.iter().any(|meant| meant.matches(&path, is_directory));
+            (was_meant && (rules.is_corrected)(&line.text)).then_some(true)
+        })
     }
 
     /// Returns `Some(true)` if the last line that matches `path` excludes it, and `Some(false)` if it re-includes it.
     pub fn excludes(&self, path: &[&str], is_directory: bool) -> Option<bool> {
-        self.verdict(path, is_directory, &|_| true)
+        self.verdict(path, is_directory, LineRules::ALL)
     }
 
-    /// Removes the numbers of the lines that match an entry from `unmatched`.
-    pub(super) fn note_matches(&self, path: &[&str], is_directory: bool, unmatched: &mut BTreeSet<usize>) {
-        let path = joined(path);
-        for at in self.line_index.candidates(&path) {
-            if unmatched.contains(&at) && self.lines[at].matches(&path, is_directory) {
+    /// Like [`excludes`](Self::excludes), as on a disk that ignores case.
+    pub fn excludes_in_any_case(&self, path: &[&str], is_directory: bool) -> Option<bool> {
+        self.verdict(path, is_directory, LineRules { ignores_case: true, ..LineRules::ALL })
+    }
+
+    /// Removes the numbers of the lines that match an entry, as written or as meant, from `unmatched`.
+    pub(super) fn note_matches(
+        &self,
+        path: &[&str],
+        is_directory: bool,
+        ignores_case: bool,
+        unmatched: &mut BTreeSet<usize>,
+    ) {
+        let (list, path) = self.prepare(path, ignores_case);
+        for at in list.line_index.candidates(&path) {
+            let mut forms = std::iter::once(&list.lines[at]).chain(&list.lines[at].corrections);
+            if unmatched.contains(&at) && forms.any(|form| form.matches(&path, is_directory)) {
                 unmatched.remove(&at);
             }
         }
@@ -292,9 +371,13 @@ impl PatternList {
 
     /// Returns the text of a directory's pattern file. Blocks.
     pub fn read_text(directory: &Dir) -> Result<String, String> {
+        Self::read_file(directory, PATTERN_FILE)
+    }
+
+    fn read_file(directory: &Dir, name: &str) -> Result<String, String> {
         let mut bytes = Vec::new();
         let read = |file: File| file.take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes);
-        directory.follow_to_file(PATTERN_FILE).and_then(read).map_err(|why| reason(&why))?;
+        directory.follow_to_file(name).and_then(read).map_err(|why| reason(&why))?;
         Self::decode(&bytes)
     }
 
@@ -430,7 +513,7 @@ mod tests {
             ("p*\n!./private", "private", "a"),
         ] {
             let list = PatternList::of_file(line, &place);
-            let verdict = |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true, &|_| true);
+            let verdict = |path: &str| list.excludes(&Vec::from_iter(path.split('/')), true);
             assert_eq!((verdict(excluded), verdict(included)), (Some(true), None), "{line}");
         }
     }
@@ -481,8 +564,7 @@ mod tests {
             (&top, "a\\{b,c}", "a{b,c}", "ab"),
         ] {
             let list = PatternList::given(&[pattern.to_owned()], top);
-            let is_excluded =
-                |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true, &|_| true) == Some(true);
+            let is_excluded = |path: &str| list.excludes(&Vec::from_iter(path.split('/')), true) == Some(true);
             assert_eq!((is_excluded(excluded), is_excluded(included)), (true, false), "{pattern}");
         }
         assert!(check("[z-a]").expect_err("the range is invalid").contains("[z-a]"));

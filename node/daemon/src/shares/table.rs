@@ -13,6 +13,9 @@ pub(super) const MAX_LINKS: usize = 500;
 /// No new link can be created while the table has this many rows, including revoked ones. Up to twice as many are
 /// accepted from peers.
 const MAX_ROWS: usize = 10_000;
+/// No new link can be created while the patterns of all links have this many bytes. One more list adds at most 1 MiB, so
+/// the table still fits into a message.
+const MAX_PATTERN_BYTES: usize = 2 << 20;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShareLink {
@@ -27,6 +30,18 @@ pub(super) struct ShareLink {
     /// The login that made the link, as `PEER/ID`. Revoking the login revokes the link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) login: Option<String>,
+    /// `None` in a link from before 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) sharer: Option<LinkSharer>,
+}
+
+/// The machine that made a link. Any machine serves the link, and hides what this one excludes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LinkSharer {
+    pub(super) peer: String,
+    /// The exclude patterns of its synced folder when the link was made.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) exclude: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +110,11 @@ impl ShareTable {
 
     pub(super) fn is_full(&self, now: u64, key_version: usize) -> bool {
         let rows = self.0.values().filter(|row| now < row.until);
-        self.open(now, key_version).count() >= MAX_LINKS || rows.count() >= MAX_ROWS
+        let sharers = self.0.values().filter_map(|row| row.link.as_ref()?.sharer.as_ref());
+        let pattern_bytes: usize = sharers.flat_map(|sharer| &sharer.exclude).map(String::len).sum();
+        self.open(now, key_version).count() >= MAX_LINKS
+            || rows.count() >= MAX_ROWS
+            || pattern_bytes >= MAX_PATTERN_BYTES
     }
 
     /// Returns a table that, when merged, revokes the `chosen` links.

@@ -4,6 +4,7 @@
 //! A [`KnownFolder`] holds all options of one folder, and [`recall`] is the only way to look it up.
 
 mod hashed;
+mod vanished;
 
 use std::{
     io,
@@ -84,7 +85,8 @@ pub(super) struct RecalledOptions {
 /// Finds the earlier options of a `new` folder among the stopped folders and the `running` ones.
 ///
 /// Up to three records match: the latest with the same identity, the latest with the same name, and the latest with the
-/// same path. Fails if one of them cannot be read, because the folder could then send files that were excluded.
+/// same path. So does every folder that has [`vanished`], if the new one has its files. Fails if one of them cannot be
+/// read, because the folder could then send files that were excluded.
 pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRecord) -> Result<RecalledOptions> {
     follow_renames(deps).await?;
     STOPPED.list(&deps.store, &new.key_in(&STOPPED))?;
@@ -102,7 +104,13 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     // A hashed record has only some of the options, so it must not be the closest match.
     found.sort_by_key(|folder| folder.stopped_at == hashed::STOPPED_AT);
 
-    let matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
+    let mut matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
+    for folder in vanished::moved_to(deps, &known, &own).await? {
+        // Similar files are weaker evidence than the three keys, so only what keeps data private follows them.
+        let SyncOptions { exclude, encrypt, .. } = folder.options_at(&new.path());
+        matches.push(SyncOptions { exclude, encrypt, ..SyncOptions::default() });
+        found.push(folder);
+    }
     let files: Vec<_> = found.iter().map(|folder| PatternMemoryFile::named(deps, &folder.held)).collect();
     let memories = unblock(move || files.iter().map(PatternMemoryFile::load).collect::<io::Result<Vec<_>>>()).await?;
     let has_patterns = matches.iter().chain([&new.options]).any(|options| !options.exclude.is_empty());

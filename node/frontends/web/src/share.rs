@@ -101,8 +101,7 @@ impl ShareServer {
         let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
         let inside = decode_path(parts).map_err(|_| ended())?;
         let node = self.api.node.clone();
-        let (anchor, until) = node.shared(&secret).await.ok_or_else(ended)?;
-        let top = node.fs().view_anchor(&anchor).await?.without_hidden().await?;
+        let (top, until) = node.shared(&secret).await?.ok_or_else(ended)?;
         let found = top.below(&inside).await?;
         let page =
             SharePage { node: &self.api.node, folders: &self.folders, secret: secret.clone(), until, top, inside };

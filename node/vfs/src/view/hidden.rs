@@ -1,4 +1,5 @@
-//! Hides the entries that a share link must not serve: hidden files, and whatever the version's own patterns exclude.
+//! Hides the entries that a share link must not serve: hidden files, and whatever the patterns of the version or of the
+//! sharing machine exclude.
 //!
 //! The owner does not see hidden files when deciding to share a folder, and a version can still contain a file that was
 //! excluded after it was stored.
@@ -12,7 +13,7 @@ use std::{
 
 use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, is_unlisted};
-use p2p_node_util::boxed;
+use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::ContentKind,
@@ -21,21 +22,48 @@ use p2p_protocol::{
 use tokio::time::timeout;
 
 use super::{View, ViewedEntry};
-use crate::{FsError, Result, tree::join_path};
+use crate::{Fs, FsError, Result, SyncedSource, tree::join_path};
 
 /// Time limit for counting the entries that a link omits. The user is waiting for the link.
 const COUNT_TIME: Duration = Duration::from_secs(2);
 
-/// The pattern lists that apply inside a directory, each with the depth of its own directory. An earlier list takes
-/// precedence.
+/// The pattern lists that apply inside a directory.
 #[derive(Clone, Debug)]
-pub(super) struct HidingRules(Vec<(usize, Arc<PatternList>)>);
+pub(super) struct HidingRules {
+    /// The version's lists, each with the depth of its own directory. An earlier list takes precedence.
+    stored: Vec<(usize, Arc<PatternList>)>,
+    /// The sharing machine's lists. Their `!` lines include nothing that another list excludes.
+    of_machine: Arc<[PatternList]>,
+    /// Identifies the version together with `of_machine`.
+    id: Cid,
+}
 
 impl HidingRules {
     fn hides(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
         let path = Vec::from_iter(directory.iter().map(String::as_str).chain([name]));
-        let verdict = || self.0.iter().find_map(|(depth, list)| list.excludes(&path[*depth..], is_directory));
-        name.starts_with('.') || is_unlisted(name) || verdict() == Some(true)
+        // It is unknown whether the disk for which the patterns were written ignores case.
+        let is_excluded = [PatternList::excludes, PatternList::excludes_in_any_case].into_iter().any(|verdict| {
+            let stored = self.stored.iter().find_map(|(depth, list)| verdict(list, &path[*depth..], is_directory));
+            stored == Some(true) || self.of_machine.iter().any(|list| verdict(list, &path, is_directory) == Some(true))
+        });
+        name.starts_with('.') || is_unlisted(name) || is_excluded
+    }
+}
+
+impl Fs {
+    /// Returns the exclude patterns of this machine's synced folder `name`, relative to the folder.
+    ///
+    /// # Errors
+    /// Fails if the daemon is stopping.
+    #[boxed]
+    pub async fn synced_patterns(&self, name: &str) -> Result<Vec<String>> {
+        let is_own = |source: &SyncedSource| composed(&source.name) == composed(name) && !source.exclude.is_empty();
+        let Some(source) = self.synced_sources().into_iter().find(is_own) else { return Ok(Vec::new()) };
+        let relative = move || {
+            let patterns = source.exclude.iter().filter(|pattern| !pattern.is_empty());
+            patterns.map(|pattern| PatternList::without_top(pattern, &source.path)).collect()
+        };
+        Ok(self.deps.blocking.run(relative).await?)
     }
 }
 
@@ -52,17 +80,22 @@ pub struct OmittedEntries {
 
 impl ViewedEntry {
     /// Returns this entry as a share link shows it. The entry itself is visible even if it is hidden or excluded.
+    /// `of_machine` are lists of the sharing machine's [patterns](Fs::synced_patterns).
     ///
     /// # Errors
     /// Fails if the version's patterns are unavailable.
     #[boxed]
-    pub async fn without_hidden(self) -> Result<Self> {
+    pub async fn without_hidden(self, of_machine: &[Vec<String>]) -> Result<Self> {
         if !self.entry.is_directory() {
             return Ok(self);
         }
         let tree = self.view.tree();
         let given = PatternList::given(&self.view.fs.stored_patterns(&tree.head).await?, Path::new(&tree.name));
-        let mut hiding = Some(HidingRules(vec![(0, given.into())]));
+        let mut hiding = Some(HidingRules {
+            stored: vec![(0, given.into())],
+            of_machine: of_machine.iter().map(|list| PatternList::given(list, Path::new(&tree.name))).collect(),
+            id: Cid::of(Codec::Raw, format!("{} {of_machine:?}", tree.root()).as_bytes()),
+        });
         for depth in 0..self.path.len() {
             let above = self.view.clone().entry_at(self.path[..depth].to_vec()).await?;
             hiding = Self { hiding, ..above }.with_own_patterns().await?.hiding;
@@ -72,7 +105,7 @@ impl ViewedEntry {
 
     /// Returns a CID that changes whenever this directory's [`links`](Self::links) do.
     pub fn listing_id(&self) -> Cid {
-        if self.hiding.is_some() { self.view.tree().root() } else { self.entry.link.cid }
+        self.hiding.as_ref().map_or(self.entry.link.cid, |hiding| hiding.id)
     }
 
     /// Adds this directory's pattern file to the rules, if entries are being hidden.
@@ -88,7 +121,7 @@ impl ViewedEntry {
         // It is unknown what an unusable file was meant to exclude.
         let text = PatternList::decode(&bytes).unwrap_or_else(|_| "*".to_owned());
         let list = PatternList::of_file(&text, Path::new(&join_path(&own.tree().name, &self.path)));
-        hiding.0.insert(1, (self.path.len(), list.into()));
+        hiding.stored.insert(1, (self.path.len(), list.into()));
         Ok(self)
     }
 

@@ -279,16 +279,50 @@ async fn the_files_of_editors_follow_their_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slip_is_named_until_it_is_repaired_and_matches_what_it_did() {
+async fn what_a_slip_was_meant_to_exclude_waits_until_it_is_repaired() {
     for is_two_way in [false, true] {
-        let setup = "put d/tax 1; printf '# mine\\n  tax\\n' >d/.p2pignore; put e/.p2pignore '#include more'";
+        let setup = "put d/tax secret; printf '# mine\\n  tax\\n' >d/.p2pignore; put e/.p2pignore '#include more'; \
+                     put e/more key; put e/key secret";
         let (folder, line) = DeskFolder::begin(is_two_way, setup, &[]).await;
         assert!(line.warnings[0].contains("d/.p2pignore, line 2, `  tax`: ") && line.warnings[0].ends_with("`tax`"));
         assert!(line.warnings[1].contains("e/.p2pignore, line 1"), "{line:?}");
-        assert!(folder.home.stored_docs().await.contains("d/tax=1"));
+        assert!(line.summary.starts_with("a mistyped pattern seems meant to exclude d/tax and 1 more:"), "{line:?}");
         let line = folder.change("put d/.p2pignore tax; rm -r e").await;
         assert!(line.warnings.iter().all(|warning| !warning.contains(".p2pignore")), "{line:?}");
+        assert!(line.state == SyncState::InStep && !folder.has_leaked().await, "{line:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirmation_takes_only_the_slip_in_question_literally() {
+    for is_two_way in [false, true] {
+        let (mut folder, line) = DeskFolder::begin(is_two_way, "put k 0", &["'tax'", "'key'"]).await;
+        assert_eq!(line.state, SyncState::InStep);
+        assert!(folder.change("put tax/a 1").await.summary.contains("meant to exclude tax:"));
+        assert_eq!(folder.confirm().await.state, SyncState::InStep);
+        folder.restart().await;
+        assert!(folder.change("put tax/b 2; put key secret").await.summary.contains("meant to exclude key:"));
+        assert_eq!(folder.home.stored_docs().await, "k=0 tax/a=1 tax/b=2");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistyped_pattern_file_that_vanishes_still_holds() {
+    for is_two_way in [false, true] {
+        let (folder, _) = DeskFolder::begin(is_two_way, "put .p2pignore ' key'; put key secret; put k 0", &[]).await;
+        let line = folder.change("rm .p2pignore").await;
+        assert!(line.summary.contains("was deleted and no longer") && !folder.has_leaked().await, "{line:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_were_confirmed_despite_a_slip_reach_the_other_machines() {
+    let home = Household::two_way("put k 0").await;
+    home.sh(DESK, "put .p2pignore ' tax'; put tax 1");
+    home.sync_with(DESK, json!({})).await.expect("it is synced");
+    home.sync_with(DESK, json!({ "confirm": true })).await.expect("it is synced");
+    let arrived = home.docs(PI).join("tax");
+    until("the file arrives", async || arrived.exists()).await;
 }
 
 #[tokio::test(start_paused = true)]

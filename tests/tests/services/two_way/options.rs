@@ -163,6 +163,24 @@ async fn a_two_way_folder_keeps_its_options() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn exclusions_and_encryption_follow_the_files_of_a_vanished_folder() {
+    for is_two_way in [false, true] {
+        let (mut folder, _) = FolderWithOptions::begin(is_two_way).await;
+        folder.stop().await;
+        folder.copy_to("disk/docs-2026");
+        let moved = std::mem::replace(&mut folder.path, folder.desk.home.machines.home(DESK, "other"));
+        folder.desk.home.write(DESK, "other/a/key", "unrelated");
+        assert!(options_in_effect(&folder.sync(json!({})).await).ends_with("not encrypted"));
+
+        folder.path = moved;
+        let line = folder.sync(json!({})).await;
+        assert!(options_in_effect(&line).ends_with(&format!("{ENCRYPTED}; excludes key")), "{line:?}");
+        let stored = folder.desk.home.on(DESK).tree(&line.name).await.expect("it is whole");
+        assert_eq!(summary(&stored), "a/k=0 b/k=1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn ended_patterns_do_not_return_with_a_later_move() {
     let (mut folder, _) = FolderWithOptions::begin(false).await;
     folder.undergo(FolderEvent::Rename).await;

@@ -2,6 +2,7 @@
 //! [memory](crate::scanner::memory), and those that are edited while the scanned files are being uploaded.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, HashMap},
     fs::File,
     io,
@@ -17,7 +18,7 @@ use crate::scanner::{
     WithheldPaths,
     checkout::{may_be_put_back, pattern_file_identity},
     memory::{ActiveMemory, HeldPatterns, ListedDirectory, UNREADABLE_SYNCTHING},
-    patterns::{slips::find_slips, syncthing},
+    patterns::{disk_ignores_case, slips::find_slips, syncthing},
     search::{SearchOutcome, SearchStep, search},
     work_trees::{GitRules, WorkTrees},
 };
@@ -41,6 +42,9 @@ pub(super) struct ReadPatternFiles {
     work_trees: WorkTrees,
     /// For each git work tree, one entry that the folder excludes but git does not ignore.
     open_to_git: BTreeMap<Vec<String>, String>,
+    /// The first entries that only a mistyped line was meant to exclude, if the folder is not synced. A synced folder
+    /// asks about them instead.
+    guessed: Vec<String>,
 }
 
 /// Returns an id that a directory keeps when it is moved. If the file system has no creation times, a new directory may
@@ -70,10 +74,11 @@ impl FilterRules {
     /// for that directory.
     fn inherited(&self, path: &[String]) -> Vec<String> {
         let Some((_, parent)) = path.split_last() else { return Vec::new() };
-        let mut texts = Vec::from_iter(self.given.inside(path));
+        let ignores_case = self.ignores_case(parent);
+        let mut texts = Vec::from_iter(self.given.inside(path, ignores_case));
         for (depth, rules) in self.above(parent) {
             let lists = [&rules.own].into_iter().chain(rules.others.iter().map(|other| &other.list));
-            texts.extend(lists.filter_map(|list| list.inside(&path[depth..])));
+            texts.extend(lists.filter_map(|list| list.inside(&path[depth..], ignores_case)));
         }
         texts.sort_unstable();
         texts.dedup();
@@ -108,9 +113,16 @@ impl EntryScanner<'_> {
         let mut own = PatternList::default();
         let mut warnings = Vec::new();
         if let Some(text) = &text {
-            own = PatternList::of_file(text, &place);
+            own = PatternList::of_file_in(text, directory, &place);
             let file = place.join(PATTERN_FILE);
             warnings.extend(find_slips(text, &place).iter().map(|slip| format!("{}, {slip}", file.display())));
+        }
+        // The top is always examined, because a folder's first pattern may be written while it is being read.
+        if path.is_empty() || text.is_some() || filter.has_patterns() {
+            let names = listing.entries().iter().filter_map(|entry| entry.raw.to_str());
+            if let Some(ignores_case) = disk_ignores_case(directory, names, |name| listing.has(name)) {
+                filter.set_case(path, ignores_case);
+            }
         }
         let mut syncthing = None;
         let obeys_syncthing = lock(&filter.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
@@ -268,12 +280,17 @@ impl FolderFilter {
     /// Records an entry that a scan excluded. If only held patterns exclude it, it is added to the withheld paths.
     pub fn note_excluded(&self, directory: &[String], name: &str, is_directory: bool) {
         let rules = &mut *lock(&self.0);
-        rules.note_if_open_to_git(FilterQuery::new(directory, name, is_directory));
-        if rules.memory.is_some()
-            && let Some(cause) = rules.hold_on(FilterQuery::new(directory, name, is_directory))
-            && let Some(memory) = &mut rules.memory
-        {
-            memory.withheld.insert([directory, &[name.to_owned()]].concat(), cause);
+        let query = FilterQuery::new(directory, name, is_directory);
+        rules.note_if_open_to_git(query);
+        let mistyped = RefCell::default();
+        let Some(cause) = rules.hold_on(FilterQuery { mistyped: Some(&mistyped), ..query }) else { return };
+        let path = [directory, &[name.to_owned()]].concat();
+        match &mut rules.memory {
+            Some(memory) => memory.withhold(path, cause, mistyped.into_inner()),
+            None if cause == HoldCause::Mistyped && rules.read.guessed.len() < MAX_WARNINGS => {
+                rules.read.guessed.push(path.join("/"));
+            }
+            None => {}
         }
     }
 
@@ -301,6 +318,8 @@ impl FolderFilter {
         if all.next().is_some() {
             warnings.push(format!("more lines in {PATTERN_FILE} files may have mistakes"));
         }
+        let guessed = rules.read.guessed.iter();
+        warnings.extend(guessed.map(|path| format!("{path} is excluded, because a mistyped pattern seems to mean it")));
         warnings.extend(rules.inner.iter().map(InnerFolder::warning));
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
@@ -331,7 +350,7 @@ impl FolderFilter {
             return PatternEdit::None;
         }
         let Some(read) = read else { return PatternEdit::Harmless };
-        let list = PatternList::of_file(read.as_deref().unwrap_or("*"), &place);
+        let list = PatternList::of_file_in(read.as_deref().unwrap_or("*"), &directory, &place);
         {
             let levels = &mut lock(&self.0).directories;
             let rules = levels.entry(path.len()).or_default().entry(path.to_vec()).or_default();

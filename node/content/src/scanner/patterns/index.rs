@@ -51,7 +51,7 @@ impl PatternIndex {
 mod tests {
     use proptest::prelude::*;
 
-    use crate::scanner::PatternList;
+    use crate::scanner::patterns::{PatternLine, PatternList};
 
     proptest! {
         #[test]
@@ -61,7 +61,8 @@ mod tests {
             is_directory: bool,
         ) {
             let list = PatternList::of_file(&lines.join("\n"), "/top".as_ref());
-            let last = list.lines.iter().rfind(|line| line.matches(&path.join("/"), is_directory));
+            let matches = |line: &PatternLine| line.matches(&path.join("/"), is_directory);
+            let last = list.lines.iter().rfind(|line| matches(line) || line.corrections.iter().any(matches));
             let found = list.excludes(&Vec::from_iter(path.iter().map(String::as_str)), is_directory);
             prop_assert_eq!(found, last.map(|line| !line.is_negated));
         }

@@ -1,5 +1,5 @@
-//! Warns about lines of a pattern file that probably do not do what their author intended. The warnings do not affect
-//! what the lines match.
+//! Recognises lines of a pattern file that probably do not do what their author intended, and works out what they were
+//! meant to exclude.
 
 use std::path::Path;
 
@@ -15,6 +15,30 @@ const MAX_SHOWN: usize = 120;
 const MAX_SLIPS: usize = 20;
 /// Maximum number of lines above a `!` pattern that are searched for one that defeats it.
 const MAX_SEARCHED: usize = 100;
+/// Maximum number of slips in one line that are corrected in turn, such as the quotes and then a backslash.
+const MAX_CORRECTIONS: usize = 4;
+
+/// A mistake in one line.
+struct Slip {
+    advice: String,
+    /// The lines that its author probably meant. Empty if they are unknown.
+    meant: Vec<String>,
+}
+
+impl Slip {
+    fn new(advice: impl Into<String>, meant: impl IntoIterator<Item: Into<String>>) -> Self {
+        Self { advice: advice.into(), meant: meant.into_iter().map(Into::into).collect() }
+    }
+
+    fn of_advice(advice: impl Into<String>) -> Self {
+        Self { advice: advice.into(), meant: Vec::new() }
+    }
+
+    /// Returns a slip whose advice is to write the line `meant` instead.
+    fn rewrite(why: &str, meant: String) -> Self {
+        Self::new(format!("{why}; write `{meant}`"), [meant])
+    }
+}
 
 /// Returns a warning for each suspicious line of the pattern file in the directory `place`. Each warning starts with
 /// the line number. Blocks.
@@ -22,9 +46,9 @@ pub(in crate::scanner) fn find_slips(text: &str, place: &Path) -> Vec<String> {
     let mut slips = Vec::new();
     let lines: Vec<_> = text.lines().collect();
     for (index, line) in lines.iter().enumerate() {
-        let Some(advice) = advice_on(line, place).or_else(|| futile_negation(line, &lines[..index])) else { continue };
-        // Do not warn if a file with exactly this unusual name exists.
-        if platform::link_status(&place.join(line.trim_start_matches(['!', '/']))).is_ok() && !line.contains("..") {
+        let advice = slip_in(line, place).map(|slip| slip.advice).or_else(|| futile_negation(line, &lines[..index]));
+        let Some(advice) = advice else { continue };
+        if names_entry(line, place) {
             continue;
         }
         let shown: String = line.replace('\r', "\\r").chars().take(MAX_SHOWN).collect();
@@ -36,28 +60,57 @@ pub(in crate::scanner) fn find_slips(text: &str, place: &Path) -> Vec<String> {
     slips
 }
 
+/// Returns the excluding patterns that the author of a mistyped `line` probably meant. A `!` line is never corrected,
+/// because a wrong guess would include private files. Blocks.
+pub(super) fn corrections_of(line: &str, place: &Path) -> Vec<String> {
+    let Some(slip) = slip_in(line, place) else { return Vec::new() };
+    if names_entry(line, place) {
+        return Vec::new();
+    }
+    let mut corrections = Vec::new();
+    let mut latest = slip.meant;
+    for _ in 0..MAX_CORRECTIONS {
+        let next = latest.iter().filter_map(|line| slip_in(line, place)).flat_map(|slip| slip.meant).collect();
+        corrections.append(&mut latest);
+        latest = next;
+    }
+    corrections.retain(|line| !line.starts_with('!') && PatternList::lines(line).next().is_some());
+    corrections
+}
+
+/// Returns the file that `line` names, if it is Syncthing's `#include`.
+pub(super) fn included_file(line: &str) -> Option<&str> {
+    line.trim_matches(is_invisible).strip_prefix("#include ").map(str::trim).filter(|file| !file.contains(' '))
+}
+
+/// Returns whether an entry has exactly the unusual name in `line`, which is then no slip. Blocks.
+fn names_entry(line: &str, place: &Path) -> bool {
+    platform::link_status(&place.join(line.trim_start_matches(['!', '/']))).is_ok() && !line.contains("..")
+}
+
 fn is_invisible(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-fn advice_on(line: &str, place: &Path) -> Option<String> {
+fn slip_in(line: &str, place: &Path) -> Option<Slip> {
     // `Icon[\r]` and `Icon\r` name the file in which macOS keeps a folder's icon.
     if line.contains('\r') {
         let is_icon = line.replace(['[', ']', '\r'], "").ends_with("Icon");
-        return (!is_icon).then(|| "a carriage return alone does not end a line; save the file with line feeds".into());
+        let advice = "a carriage return alone does not end a line; save the file with line feeds";
+        return (!is_icon).then(|| Slip::new(advice, line.split('\r')));
+    }
+    if let Some(file) = included_file(line) {
+        return Some(Slip::of_advice(format!("it is a comment here; copy the lines of {file} into this file")));
     }
     let bare = line.trim_matches(is_invisible);
-    if let Some(file) = bare.strip_prefix("#include ").map(str::trim).filter(|file| !file.contains(' ')) {
-        return Some(format!("it is a comment here; copy the lines of {file} into this file"));
-    }
     if bare.starts_with("#*") && bare.ends_with('#') {
-        return Some(format!("it is a comment; write `\\{bare}`"));
+        return Some(Slip::rewrite("it is a comment", format!("\\{bare}")));
     }
     if bare.is_empty() || bare.starts_with('#') || bare.starts_with("//") {
         return None;
     }
     let (sign, pattern) = line.split_at(usize::from(line.starts_with('!')));
-    let write = |why: &str, meant: &str| Some(format!("{why}; write `{sign}{meant}`"));
+    let write = |why: &str, meant: &str| Some(Slip::rewrite(why, format!("{sign}{meant}")));
     let trimmed = pattern.trim_matches(is_invisible);
     if pattern.starts_with(is_invisible) {
         return write("the leading whitespace counts as part of the name", trimmed);
@@ -75,14 +128,12 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
             return write("the quotes count as part of the name", &[inside, rest].concat());
         }
     }
-    if let Some(advice) = foreign_syntax(sign, pattern) {
-        return Some(advice);
+    if let Some(slip) = foreign_syntax(sign, pattern) {
+        return Some(slip);
     }
     if is_outside(sign, pattern, place) {
-        return Some(
-            "that is not this folder's path; write the path relative to this file's folder, starting with `/`"
-                .to_owned(),
-        );
+        let advice = "that is not this folder's path; write the path relative to this file's folder, starting with `/`";
+        return Some(Slip::new(advice, without_parents(pattern, place).map(|inside| format!("{sign}/{inside}"))));
     }
     if has_separating_backslash(pattern) {
         return write("a backslash separates folders only on Windows", &pattern.replace('\\', "/"));
@@ -90,10 +141,24 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
     if pattern.contains("//") || pattern.contains("/./") {
         return write("a path never contains `//` or `/./`", &pattern.replace("//", "/").replace("/./", "/"));
     }
+    let with_star_for = |open: char, close: char| {
+        let (before, rest) = pattern.split_once(open)?;
+        Some(format!("{sign}{before}*{}", rest.rsplit_once(close)?.1))
+    };
     if alternatives(pattern).is_none() {
-        return Some(format!("its braces expand to over {MAX_ALTERNATIVES} names; split it into several lines"));
+        let advice = format!("its braces expand to over {MAX_ALTERNATIVES} names; split it into several lines");
+        return Some(Slip::new(advice, with_star_for('{', '}')));
     }
-    check(pattern).err().map(|_| "a range in it ends before it starts; write it as in `[a-z]`".to_owned())
+    let advice = "a range in it ends before it starts; write it as in `[a-z]`";
+    check(pattern).is_err().then(|| Slip::new(advice, with_star_for('[', ']')))
+}
+
+/// Returns the rest of a `pattern` that starts with `../`, without the name of the directory `place` if that follows.
+fn without_parents(pattern: &str, place: &Path) -> Option<String> {
+    let pattern = pattern.replace('\\', "/");
+    let rest = pattern.strip_prefix("../")?.trim_start_matches("../");
+    let inside = rest.split_once('/').filter(|(first, inside)| place.ends_with(first) && !inside.is_empty());
+    Some(inside.map_or(rest, |(_, inside)| inside).to_owned())
 }
 
 /// Returns the part of `pattern` before a trailing comment, if it has one. `#` followed by a digit, as in `track #1`,
@@ -108,29 +173,31 @@ fn before_comment(pattern: &str) -> Option<&str> {
     Some(pattern[..at].trim_end())
 }
 
-/// Returns advice if the pattern uses another program's syntax, such as rsync rules or regular expressions.
-fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
+/// Recognises another program's syntax, such as rsync rules or regular expressions.
+fn foreign_syntax(sign: &str, pattern: &str) -> Option<Slip> {
     if let Some(rest) = pattern.strip_prefix("- ") {
-        return Some(format!("that is rsync syntax; write `{rest}`"));
+        return Some(Slip::rewrite("that is rsync syntax", format!("{sign}{rest}")));
     }
     if let Some(rest) = pattern.strip_prefix("+ ") {
-        return Some(format!("that is rsync syntax; write `!{rest}`, below the line that it overrides"));
+        let advice = format!("that is rsync syntax; write `!{rest}`, below the line that it overrides");
+        return Some(Slip::of_advice(advice));
     }
     let plain = pattern.replace("(?i)", "").replace("(?d)", "");
     if plain != pattern && (!sign.is_empty() || plain.starts_with('!')) {
-        return Some(format!("`!` takes no prefix; write `!{}`", plain.trim_start_matches('!')));
+        return Some(Slip::rewrite("`!` takes no prefix", format!("!{}", plain.trim_start_matches('!'))));
     }
     if let Some((_, rest)) = plain.strip_prefix("(?").and_then(|rest| rest.split_once(')')) {
-        return Some(format!("the only prefixes are `(?i)` and `(?d)`; write `(?i){rest}`"));
+        return Some(Slip::rewrite("the only prefixes are `(?i)` and `(?d)`", format!("{sign}(?i){rest}")));
     }
     if pattern.starts_with('^') || pattern.contains(r"\.") && (pattern.ends_with('$') || pattern.contains(".*")) {
         let meant = pattern.trim_start_matches('^').trim_end_matches('$').replace(".*", "*").replace(r"\.", ".");
-        return Some(format!("it is not read as a regular expression; write `{sign}{meant}`"));
+        return Some(Slip::rewrite("it is not read as a regular expression", format!("{sign}{meant}")));
     }
-    let mut parts = pattern.split([',', ';', '|', ' ']).filter(|part| !part.is_empty());
+    let parts = pattern.split([',', ';', '|', ' ']).filter(|part| !part.is_empty());
     let is_pattern = |part: &str| part.starts_with("*.") || part.ends_with('/');
-    if !pattern.contains('{') && parts.clone().count() > 1 && parts.all(is_pattern) {
-        return Some("it is read as one pattern; write each pattern on a line of its own".to_owned());
+    if !pattern.contains('{') && parts.clone().count() > 1 && parts.clone().all(is_pattern) {
+        let advice = "it is read as one pattern; write each pattern on a line of its own";
+        return Some(Slip::new(advice, parts.map(|part| format!("{sign}{part}"))));
     }
     None
 }
@@ -217,6 +284,36 @@ mod tests {
             let slips = find_slips(&format!("build/\r\n\r\n{line}\r\n"), &place);
             let is_named = |slip: &String| slip.starts_with(&format!("line 3, `{line}`")) && slip.contains(advice);
             assert!(slips.len() == 1 && is_named(&slips[0]), "{line}: {slips:?}");
+        }
+    }
+
+    #[test]
+    fn a_mistyped_line_excludes_what_it_was_meant_to() {
+        let place = std::env::temp_dir().join("Documents");
+        let many = format!("*.{}", "{a,b}".repeat(9));
+        for (text, excluded, included) in [
+            ("  private/", "a/private", "a"),
+            ("private\u{a0}", "private", "a"),
+            ("\"tax papers\"/", "tax papers", "tax"),
+            (r#" "work\private""#, "work/private", "private"),
+            ("private // mine", "private", "mine"),
+            ("#*#", "#notes#", "notes"),
+            ("# mine\rprivate\r!keep", "private", "# mine"),
+            ("(?di)junk", "JUNK", "a"),
+            (r"^.*\.key$", "a.key", "a"),
+            ("*.key, *.pem", "a.pem", "a"),
+            ("- private", "private", "a"),
+            ("../private", "private", "a/private"),
+            ("../Documents/private", "private", "Documents"),
+            ("scan[9-0].tif", "scan4.tif", "scan"),
+            (&many, "x.aaaaaaaaa", "x"),
+            ("keep\nother\n! keep", "keep", "a"),
+            ("keep\n+ keep", "keep", "a"),
+        ] {
+            let list = PatternList::of_file(text, &place);
+            let verdict = |path: &str| list.excludes(&Vec::from_iter(path.split('/')), true);
+            assert_eq!(verdict(excluded), Some(true), "{text}");
+            assert_eq!(verdict(included), None, "{text}");
         }
     }
 

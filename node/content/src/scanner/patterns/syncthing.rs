@@ -148,7 +148,7 @@ mod tests {
         let list = PatternList::of_syncthing(&read_text(top.path()).expect("it is read"), top.path());
         let is_out = |path: &str| {
             let names: Vec<_> = path.split('/').collect();
-            (1..=names.len()).any(|end| list.verdict(&names[..end], end < names.len(), &|_| true) == Some(true))
+            (1..=names.len()).any(|end| list.excludes(&names[..end], end < names.len()) == Some(true))
         };
         for path in ["a/b.log", "a/äRZTE/x", "top", "a/work/notes", "cache/x", "film", "fi/x/lm", "late", "old1/x"] {
             assert!(is_out(path), "{path}");
@@ -156,7 +156,7 @@ mod tests {
         for path in ["keep.log", "a/top", "notes", "cache", "mine", "old1/sub/keep.log"] {
             assert!(!is_out(path), "{path}");
         }
-        assert_eq!(list.verdict(&["old2"], true, &|_| true), Some(true));
+        assert_eq!(list.excludes(&["old2"], true), Some(true));
 
         write("lists/more", "#include lost");
         assert!(read_text(top.path()).expect_err("a file is missing").contains("lost"));
