@@ -1,5 +1,7 @@
 //! Reads a version's [attribute tree](p2p_protocol::dag::EntryAttributes).
 
+pub(crate) mod in_car;
+
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
@@ -26,6 +28,14 @@ pub struct AttributePlace {
     /// The user and group that own the entry's parent directory.
     inherited: Option<(u32, u32)>,
     is_unknown: bool,
+}
+
+/// The mode that an attribute tree records for one entry.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RecordedMode {
+    path: Vec<String>,
+    mode: u32,
+    is_directory: bool,
 }
 
 /// The attributes of one entry, and the links to those of its children.
@@ -88,6 +98,11 @@ impl AttributePlace {
     /// # Errors
     /// Fails if a node of the tree is unavailable.
     pub async fn modes(self, source: &impl ChunkSource, reference: &str) -> Result<Vec<(Vec<String>, u32)>, ReadError> {
+        let modes = self.recorded_modes(source, reference).await?;
+        Ok(modes.into_iter().map(|RecordedMode { path, mode, .. }| (path, mode)).collect())
+    }
+
+    async fn recorded_modes(self, source: &impl ChunkSource, reference: &str) -> Result<Vec<RecordedMode>, ReadError> {
         let mut modes = Vec::new();
         let mut count = 0;
         let mut level = vec![(Vec::<String>::new(), self)];
@@ -104,7 +119,8 @@ impl AttributePlace {
                     let name = stored.strip_prefix(OWN_ATTRIBUTES).unwrap_or(stored);
                     level.push(([&path[..], &[name.to_owned()]].concat(), node.child(name)));
                 }
-                modes.extend(node.own.mode.map(|mode| (path, mode)));
+                let is_directory = !node.entries.is_empty();
+                modes.extend(node.own.mode.map(|mode| RecordedMode { path, mode, is_directory }));
             }
         }
         modes.sort_unstable();

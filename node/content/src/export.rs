@@ -67,6 +67,7 @@ pub use self::{
     error::ExportError,
     logs::{ReferencedLog, ReferencedLogs},
     names::NameRules,
+    space::{sparse_bytes, supports_holes},
     target::OverwritePolicy,
     writer::ContentWriter,
 };

@@ -2,6 +2,7 @@
 //! incomplete CAR leaves nothing behind.
 
 use std::{
+    collections::HashMap,
     fs::File,
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -28,6 +29,7 @@ use tokio::{
 };
 
 use super::{
+    attributes::in_car::ModeTree,
     ingest::CompleteDag,
     inspect::{ReadError, measure_dag},
 };
@@ -91,6 +93,8 @@ pub struct SpooledBlocks {
     file: File,
     /// Block offsets, sorted by digest prefix.
     offsets: Vec<SpoolOffset>,
+    /// The attribute trees that the CAR has for its roots.
+    attributes: HashMap<Cid, Cid>,
 }
 
 /// The first 16 bytes of a digest, and the file offset of the length-prefixed block.
@@ -109,6 +113,7 @@ struct CarSpooler {
     roots: Vec<SpelledCid>,
     file: io::BufWriter<File>,
     offsets: Vec<SpoolOffset>,
+    attributes: HashMap<Cid, Cid>,
     end: u64,
 }
 
@@ -169,7 +174,14 @@ impl VerifiedCar {
             (Err(ReadError::Missing { cid, .. }), _) | (Ok(_), Some(cid)) => return Err(lacks(cid)),
             (measured, _) => measured?,
         };
-        Ok(CompleteDag { link: DagLink { cid: root, size, tsize: size }, kind, shown: self.shown.clone() })
+        let modes = match self.blocks.attributes.get(&root) {
+            Some(attributes) => match ModeTree::read(self, *attributes, &self.shown).await {
+                Err(ReadError::Missing { cid, .. }) => return Err(lacks(cid)),
+                read => Some(read?),
+            },
+            None => None,
+        };
+        Ok(CompleteDag { link: DagLink { cid: root, size, tsize: size }, kind, shown: self.shown.clone(), modes })
     }
 
     /// Returns the verified blocks.
@@ -183,7 +195,15 @@ impl CarSpooler {
         let file = std::fs::create_dir_all(scratch).and_then(|()| tempfile::tempfile_in(scratch));
         let file = file.map_err(|why| scratch_error(&shown, &why))?;
         let file = io::BufWriter::with_capacity(STEP_BYTES, file);
-        Ok(Self { shown, reader: CarReader::default(), roots: Vec::new(), file, offsets: Vec::new(), end: 0 })
+        Ok(Self {
+            shown,
+            reader: CarReader::default(),
+            roots: Vec::new(),
+            file,
+            offsets: Vec::new(),
+            attributes: HashMap::new(),
+            end: 0,
+        })
     }
 
     fn push(&mut self, bytes: &[u8]) -> Result<()> {
@@ -206,6 +226,8 @@ impl CarSpooler {
                     let chunk = Chunk::verify(cid, bytes);
                     let chunk = chunk.map_err(|_| ImportError::Damaged { shown: self.shown.clone(), cid })?;
                     self.check_limit(self.offsets.len() + 1, MAX_BLOCKS, "blocks")?;
+                    let is_for_root = |(root, _): &(Cid, Cid)| self.roots.iter().any(|known| known.cid == *root);
+                    self.attributes.extend(ModeTree::labelled_by(chunk.bytes()).filter(is_for_root));
                     self.offsets.push((digest_prefix(&cid), self.end));
                     // A chunk is at most 2 MiB, so the cast is lossless.
                     let length = (chunk.len() as u32).to_le_bytes();
@@ -223,12 +245,12 @@ impl CarSpooler {
     }
 
     fn finish(self) -> Result<(Vec<SpelledCid>, SpooledBlocks)> {
-        let Self { shown, reader, roots, file, mut offsets, .. } = self;
+        let Self { shown, reader, roots, file, mut offsets, attributes, .. } = self;
         reader.finish().map_err(|why| ImportError::Refused { shown: shown.clone(), why })?;
         let file = file.into_inner().map_err(|why| scratch_error(&shown, why.error()))?;
         offsets.sort_unstable();
         offsets.dedup_by_key(|(prefix, _)| *prefix);
-        Ok((roots, SpooledBlocks { file, offsets }))
+        Ok((roots, SpooledBlocks { file, offsets, attributes }))
     }
 }
 

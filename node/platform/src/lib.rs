@@ -4,6 +4,7 @@
 //! Directory entries are accessed through an open [`Dir`], and symbolic links are never followed, so replacing a
 //! directory with a link cannot lead a walk out of its tree. The modules `unix` and `windows` export the same names.
 
+pub mod acl;
 pub mod clock;
 pub mod consent;
 pub mod console;

@@ -7,7 +7,7 @@ use p2p_protocol::{
     car::{self, CarItem, CarReader},
 };
 use p2p_tests::process::{
-    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until,
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, UserHome, text, tree, utf8, wait::check, wait_until,
 };
 
 use super::NODE;
@@ -122,6 +122,32 @@ fn tree_keeps_its_cid_when_exported_to_another_network() {
         let lines = cluster[1].json_lines(["ls"]);
         check(lines.len() == 1 && lines[0]["kind"] == "directory", format!("{lines:?}"))
     });
+}
+
+#[test]
+fn private_modes_survive_but_patterns_stay_behind() {
+    let setup = "umask 022; mkdir -p keys/%sub/closed; cd keys; echo 1 >%sub/key; echo 2 >run; echo 3 >%sub/closed/a
+        chmod 600 %sub/key; chmod 755 run; chmod 700 %sub/closed";
+    let [desk, other] = [setup, "true"].map(|setup| UserHome::new(NODE.daemon().start(), setup));
+    desk.run("add --name keys keys --exclude private-affair").ok();
+    for (reference, files, modes) in [
+        ("keys", "out/%sub/key out/run out/%sub/closed", "-rw------- -rwx drwx------"),
+        ("keys/%sub", "out/key", "-rw-------"),
+        ("keys/%sub/key", "out", "-rw-------"),
+    ] {
+        let archive = export(&desk.node, reference);
+        assert!(!String::from_utf8_lossy(&archive).contains("private-affair"));
+        let (roots, mut chunks) = decode_car(&archive);
+        assert_eq!(roots.len(), 1);
+        import(&other.node, &archive).ok();
+        other.run(&format!("get {} -o out", roots[0])).ok();
+        // The umask decides what others may do with the script.
+        let found = other.shell(&format!("stat -c %A {files} | sed 's/^-rwx.*/-rwx/' | xargs; rm -r out"));
+        assert_eq!(found, modes, "{reference}");
+
+        chunks.pop();
+        assert!(import(&other.node, &encode_car(&roots, &chunks)).to_string().contains("it is incomplete"));
+    }
 }
 
 #[test]

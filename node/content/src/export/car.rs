@@ -16,6 +16,7 @@ use p2p_protocol::{
 
 use super::{ExportError, Result, cat::PIECE_BYTES};
 use crate::{
+    attributes::in_car::ModeTree,
     inspect::{ReadError, ResolvedNode, dag_error, fetch_error},
     walk::{NODE_BYTES, SLACK_BYTES, TreeWalker, WalkStep, WalkedStep},
 };
@@ -29,11 +30,13 @@ pub struct CarOptions {
     pub include_path: bool,
     /// Whether to repeat a chunk each time it occurs in the DAG.
     pub repeats: bool,
+    /// Whether to append the version's recorded modes, if some entry is private.
+    pub keeps_modes: bool,
 }
 
 impl CarOptions {
-    /// The whole DAG, each chunk once.
-    pub const ALL: Self = Self { scope: DagScope::All, include_path: false, repeats: false };
+    /// The whole DAG with its modes, each chunk once.
+    pub const ALL: Self = Self { scope: DagScope::All, include_path: false, repeats: false, keeps_modes: true };
 }
 
 struct CarExport<S> {
@@ -119,6 +122,15 @@ pub(super) fn stream<S: ChunkSource>(
         root: resolved.chunk,
         written: (!options.repeats).then(Mutex::default),
     });
+    let attributes = resolved.attributes.filter(|_attributes| options.keeps_modes);
+    let modes = stream::iter(attributes.map(|attributes| (reader.clone(), attributes, resolved.path))).then(
+        move |(reader, attributes, path)| async move {
+            let blocks = ModeTree::blocks_for(&reader.source, root, attributes, &path, &reader.reference).await?;
+            let pieces =
+                blocks.into_iter().flat_map(|chunk| block_pieces(&chunk, SpelledCid::v0_if(*chunk.cid(), false)));
+            Result::<_>::Ok(stream::iter(pieces).map(Result::<_>::Ok))
+        },
+    );
     // No link spells the root, so it keeps the version in which it was asked for.
     let is_v0 = reference.starts_with("Qm");
     let blocks = walker.walk(CarStep::all(&reader, tops, |_| is_v0)).map(move |visited| {
@@ -127,8 +139,8 @@ pub(super) fn stream<S: ChunkSource>(
         let pieces = if is_new { block_pieces(&chunk, label) } else { Vec::new() };
         Result::<_>::Ok(stream::iter(pieces).map(Result::<_>::Ok))
     });
-    let pieces =
-        stream::iter([Ok(car::spelled_header(&[SpelledCid::v0_if(root, is_v0)]).into())]).chain(blocks.try_flatten());
+    let header = car::spelled_header(&[SpelledCid::v0_if(root, is_v0)]);
+    let pieces = stream::iter([Ok(header.into())]).chain(blocks.try_flatten()).chain(modes.try_flatten()).boxed();
     // The stream ends after an error.
     let until_error =
         stream::try_unfold(pieces, async |mut pieces| Ok(pieces.try_next().await?.map(|it| (it, pieces))));

@@ -15,7 +15,7 @@ use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_platform::{self as platform, FileHandle as _, FileKind};
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{DagNode, FilePart, decode, links},
+    dag::{DagError, DagNode, FilePart, decode, links},
 };
 
 use super::{ExportError, ExportJob, Result, tree::NODE_BYTES, writer::is_zero};
@@ -62,13 +62,21 @@ pub(super) async fn check<S: ChunkSource>(
     let partial = job.partial.clone();
     let (held_bytes, holes) = job.run(move || (held_bytes(), partial.parent().is_some_and(supports_holes))).await?;
     let available = free_bytes.saturating_add(held_bytes);
-    let mut usage = DiskUsage { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
-    usage.measure(root, available).await?;
+    let mut usage = DiskUsage::new(&job.source, block, holes);
+    // A missing chunk is left for the write phase to report, which keeps the data fetched up to that point.
+    usage.measure(root, available).await.map_err(|why| job.dag_error(why))?;
     if usage.bytes <= available {
         return Ok(());
     }
     let size = usage.bytes.max(stated_bytes.unwrap_or(size));
     Err(ExportError::NoSpace { reference: job.reference.clone(), size, free_bytes })
+}
+
+/// Returns the space that the file at `root` needs on a disk that [supports holes](supports_holes) and has blocks of
+/// `block_bytes`, or `None` if one of its inner nodes cannot be read.
+pub async fn sparse_bytes(source: &impl ChunkSource, root: &Chunk, block_bytes: u64) -> Option<u64> {
+    let mut usage = DiskUsage::new(source, block_bytes.max(1), true);
+    usage.measure(root, u64::MAX).await.ok()?.then_some(usage.bytes)
 }
 
 /// Returns the disk space of a file or tree in bytes, ignoring unreadable entries. Blocks.
@@ -85,7 +93,7 @@ pub(super) fn allocated(path: PathBuf) -> u64 {
 }
 
 /// Whether files in `directory` can have holes. Blocks.
-fn supports_holes(directory: &Path) -> bool {
+pub fn supports_holes(directory: &Path) -> bool {
     const LENGTH: u64 = 1 << 20;
     let Ok(probe) = tempfile::NamedTempFile::new_in(directory) else { return false };
     let found = probe.as_file().set_len(LENGTH).and_then(|()| probe.as_file().status());
@@ -96,7 +104,7 @@ fn supports_holes(directory: &Path) -> bool {
 
 /// Sums the space of a DAG level by level, so that a node is read once however often a level links to it.
 struct DiskUsage<'a, S> {
-    job: &'a ExportJob<S>,
+    source: &'a S,
     block: u64,
     holes: bool,
     /// The leaves known to contain only zeros. There is at most one for each length.
@@ -106,28 +114,31 @@ struct DiskUsage<'a, S> {
     bytes: u64,
 }
 
-impl<S: ChunkSource> DiskUsage<'_, S> {
-    /// Sums the DAG at `root`, stopping once the total exceeds `limit`.
-    async fn measure(&mut self, root: &Chunk, limit: u64) -> Result<()> {
+impl<'a, S: ChunkSource> DiskUsage<'a, S> {
+    fn new(source: &'a S, block: u64, holes: bool) -> Self {
+        Self { source, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Sums the DAG at `root`, stopping once the total exceeds `limit`. Returns `false` if a node is unavailable.
+    async fn measure(&mut self, root: &Chunk, limit: u64) -> Result<bool, DagError> {
         self.count_node(root, 1).await?;
-        let job = self.job;
+        let source = self.source;
         while !self.next.is_empty() && self.bytes <= limit {
-            let fetch = |(cid, times)| async move { (job.source.chunk(cid, NODE_BYTES).await, times) };
+            let fetch = |(cid, times)| async move { (source.chunk(cid, NODE_BYTES).await, times) };
             let mut nodes =
                 stream::iter(std::mem::take(&mut self.next)).map(fetch).buffer_unordered(CONCURRENT_FETCHES);
             while self.bytes <= limit
                 && let Some((fetched, times)) = nodes.next().await
             {
-                // A missing chunk is left for the write phase to report, which keeps the data fetched up to that point.
-                let Ok((chunk, _)) = fetched else { return Ok(()) };
+                let Ok((chunk, _)) = fetched else { return Ok(false) };
                 self.count_node(&chunk, times).await?;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    async fn count_node(&mut self, chunk: &Chunk, times: u64) -> Result<()> {
-        match decode(chunk).map_err(|why| self.job.dag_error(why))? {
+    async fn count_node(&mut self, chunk: &Chunk, times: u64) -> Result<(), DagError> {
+        match decode(chunk)? {
             DagNode::Symlink { .. } => {}
             DagNode::Leaf(leaf) => self.add(self.rounded(leaf.bytes.len() as u64), times),
             DagNode::File { size, inline, parts, .. } => {
@@ -142,7 +153,7 @@ impl<S: ChunkSource> DiskUsage<'_, S> {
             }
             DagNode::Directory { .. } | DagNode::Shard { .. } => {
                 self.add(self.rounded(chunk.len() as u64), times);
-                for link in links(chunk).map_err(|why| self.job.dag_error(why))? {
+                for link in links(chunk)? {
                     self.count_link(link.cid, self.rounded(link.tsize), times);
                 }
             }
@@ -161,7 +172,7 @@ impl<S: ChunkSource> DiskUsage<'_, S> {
             counts.into_iter().max_by_key(|((_, size), count)| size.saturating_mul(count - 1))
             && size <= p2p_protocol::MAX_CHUNK_BYTES as u64
             && !self.zeros.contains(&cid)
-            && self.job.source.chunk(cid, size).await.is_ok_and(|(leaf, _)| is_zero(leaf.bytes()))
+            && self.source.chunk(cid, size).await.is_ok_and(|(leaf, _)| is_zero(leaf.bytes()))
         {
             self.zeros.insert(cid);
         }

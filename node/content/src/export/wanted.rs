@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeSet, io, sync::Mutex};
 
-use p2p_node_platform::{self as platform, AccessRules, Dir, FileHandle, FileKind, FileStatus};
+use p2p_node_platform::{
+    self as platform, AccessRules, Dir, FileHandle, FileKind, FileStatus,
+    acl::{ACCESS_ACL, mode_without_acl, mode_without_group},
+};
 use p2p_node_util::lock;
 use p2p_protocol::dag::{DagNode, EntryAttributes, FileMetadata};
 
@@ -20,7 +23,6 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 pub(super) const TIME_ROUNDING_SECONDS: u64 = 2;
 /// Name prefix of the extended attributes that grant privileges or are managed by the system.
 const SECURITY: &[u8] = b"security.";
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// A kind of metadata that could not be restored at the destination.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -180,8 +182,8 @@ impl WantedState {
         if wanted.is_none_or(|wanted| wanted.1 != group) {
             mode &= !SET_GROUP;
         }
-        if self.is_carried_over && wanted.is_some_and(|wanted| wanted.1 != group) {
-            mode &= !GROUP;
+        if wanted.is_some_and(|wanted| wanted.1 != group) {
+            mode = if self.is_carried_over { mode & !GROUP } else { mode_without_group(mode) };
         }
         Some(mode)
     }
@@ -235,6 +237,8 @@ impl WantedState {
                 if self.is_carried_over && name == ACCESS_ACL {
                     allowed = !GROUP_AND_OTHERS;
                     unrestored.note(Unrestored::Access);
+                } else if name == ACCESS_ACL {
+                    allowed = mode_without_acl(self.metadata.mode.unwrap_or(allowed), value);
                 }
             }
             if present != *extended {

@@ -10,7 +10,7 @@ use p2p_protocol::{
 };
 
 use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result};
-use crate::import::SpooledBlocks;
+use crate::{attributes::in_car::ModeTree, import::SpooledBlocks};
 
 /// Describes a complete DAG that is about to be added.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,6 +21,7 @@ pub struct CompleteDag {
     pub kind: ContentKind,
     /// Name used in error messages.
     pub shown: String,
+    pub(crate) modes: Option<ModeTree>,
 }
 
 /// Reads an existing DAG in batches.
@@ -40,8 +41,14 @@ impl DagReader {
     fn read(&mut self, batch: &mut IngestBatch) -> Result<()> {
         while !batch.is_full((0, 0)) {
             let Some(wanted) = self.walker.next_step() else {
-                self.done = true;
-                break;
+                match self.dag.modes.as_mut().and_then(|modes| modes.chunks.pop()) {
+                    Some(chunk) => batch.push(chunk),
+                    None => {
+                        self.done = true;
+                        break;
+                    }
+                }
+                continue;
             };
             let chunk = self.blocks.read(&wanted.cid).map_err(|why| self.failed(reason(&why)))?;
             self.walker.supply(&chunk).map_err(|why: DagError| self.failed(why.to_string()))?;
@@ -76,6 +83,7 @@ impl BatchReader for DagReader {
     }
 
     fn outcome(self) -> Result<ReaderOutcome> {
-        Ok(ReaderOutcome::complete(self.dag.link, self.dag.kind))
+        let attributes = self.dag.modes.map(|modes| modes.root);
+        Ok(ReaderOutcome { attributes, ..ReaderOutcome::complete(self.dag.link, self.dag.kind) })
     }
 }

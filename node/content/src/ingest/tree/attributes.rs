@@ -3,7 +3,7 @@
 
 use std::io;
 
-use p2p_node_platform::{FileHandle, FileKind, FileStatus, HAS_MODES};
+use p2p_node_platform::{FileHandle, FileKind, FileStatus, HAS_MODES, acl::portable_mode};
 use p2p_protocol::dag::{
     ChildLink, DagLink, DirectoryBuilder, EntryAttributes, FileMetadata, OWN_ATTRIBUTES, notable_mode,
 };
@@ -30,6 +30,11 @@ impl TreeReader {
         self.options.preserve && self.options.attributes
     }
 
+    /// Returns whether the disk's modes are recorded without the ACLs and groups that they refer to.
+    pub(super) fn records_portable_modes(&self) -> bool {
+        HAS_MODES && self.options.attributes && !self.options.preserve && self.options.inherited.modes.is_none()
+    }
+
     /// Returns the notable mode that the entry `name` has in the previous version, if the disk has no modes.
     pub(super) fn inherited_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
         self.options.inherited.modes.as_ref()?;
@@ -38,7 +43,7 @@ impl TreeReader {
 
     /// Returns the mode to record for the entry `name`. With `--preserve`, its node has the mode, but an inherited one
     /// is recorded too for the next version, unless it is not private and the disk reports it anyway.
-    fn recorded_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
+    fn recorded_mode(&self, name: &str, status: &FileStatus, handle: Option<&impl FileHandle>) -> Option<u32> {
         if !self.options.attributes || status.kind == FileKind::Symlink {
             return None;
         }
@@ -46,7 +51,10 @@ impl TreeReader {
         let own = notable_mode(status.mode, is_directory);
         let inherited = self.inherited_mode(name, status);
         match &self.options.inherited.modes {
-            None if HAS_MODES && !self.options.preserve => own,
+            None if self.records_portable_modes() => {
+                let top_group = self.frames.first().map_or(status.owner.1, |top| top.owner.1);
+                notable_mode(portable_mode(handle, status, top_group), is_directory)
+            }
             None => None,
             Some(_) if !self.options.preserve => inherited,
             Some(_) if is_directory && self.frames.is_empty() => inherited.or(Some(ORDINARY_ROOT_MODE)),
@@ -73,7 +81,7 @@ impl TreeReader {
         handle: Option<&impl FileHandle>,
     ) -> io::Result<EntryAttributes> {
         let plain = EntryAttributes {
-            mode: self.recorded_mode(name, status),
+            mode: self.recorded_mode(name, status, handle),
             patterns: self.recorded_patterns(status),
             ..EntryAttributes::default()
         };

@@ -151,7 +151,8 @@ impl TreeReader {
         // Setting an extended attribute changes the stamp, so an unchanged file that had none does not need to be
         // opened.
         let may_have_extended = self.has_attributes() && recorded.attributes != Some(0);
-        let file = may_have_extended.then(|| self.open_file(raw)).transpose()?;
+        let may_have_acl = self.records_portable_modes() && recorded.attributes.is_some_and(|of| of != 0);
+        let file = (may_have_extended || may_have_acl).then(|| self.open_file(raw)).transpose()?;
         let attributes = self.attributes_of(name, &status, file.as_ref())?;
         if may_have_extended {
             recorded.attributes = Some(u64::from(!attributes.extended.is_empty()));
@@ -179,7 +180,11 @@ impl TreeReader {
         content: (File, FileStatus),
     ) {
         self.count_file(name, status, true);
-        let has_extended = self.has_attributes().then_some(!attributes.extended.is_empty());
+        let mut has_extended = self.has_attributes().then_some(!attributes.extended.is_empty());
+        // The next add must open this file too, if an ACL may have narrowed its mode.
+        if self.records_portable_modes() && attributes.mode != dag::notable_mode(status.mode, false) {
+            has_extended = Some(true);
+        }
         self.scan.iter_mut().for_each(|scan| scan.begin_file(name, status, has_extended));
         let mut file =
             OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(name, status), self.profile.clone());

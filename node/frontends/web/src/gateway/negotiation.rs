@@ -177,7 +177,7 @@ fn car_options(query: &GatewayQuery, accept_params: &[(&str, &str)]) -> Result<C
         (None | Some("all"), _) => DagScope::All,
         (Some(other), _) => return Err(invalid("valid dag-scope: use block, entity or all", other)),
     };
-    Ok(CarOptions { scope, include_path: true, repeats })
+    Ok(CarOptions { scope, include_path: true, repeats, keeps_modes: false })
 }
 
 fn parse_entity_bytes(text: &str) -> Option<EntityRange> {

@@ -12,7 +12,8 @@ fn format(query: &str, accept: &str) -> Result<GatewayFormat> {
 
 #[test]
 fn query_overrides_accept_header() {
-    let car = |scope, repeats| GatewayFormat::Car(CarOptions { scope, include_path: true, repeats });
+    let car =
+        |scope, repeats| GatewayFormat::Car(CarOptions { scope, include_path: true, repeats, keeps_modes: false });
     for (query, accept, expected) in [
         ("", "text/html,*/*", GatewayFormat::Content),
         ("", "application/vnd.ipld.raw", GatewayFormat::Raw),
