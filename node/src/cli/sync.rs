@@ -237,14 +237,17 @@ async fn confirm_new_folder(folder: &Path, client: &ApiClient) -> Result<(), Err
 }
 
 fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(), CliFailure> {
-    let SyncVerifyReport { folder, equal, excluded, waiting, unexplained, stored_but_excluded } = report;
+    let SyncVerifyReport { folder, equal, excluded, not_compared, waiting, unexplained, stored_but_excluded } = report;
     if output.is_json() {
         output.json(report)?;
     } else {
         let stored = stored_but_excluded.iter().map(|path| format!("{path}: stored, but now excluded"));
         let differing = unexplained.iter().map(|file| format!("{}: {}", file.path, file.reason));
-        let counts =
+        let mut counts =
             format!("{equal} equal, {excluded} excluded, {waiting} waiting, {} unexplained", unexplained.len());
+        if *not_compared > 0 {
+            counts += &format!(", {not_compared} not compared (databases with a log)");
+        }
         for line in stored.chain(differing).chain([format!("{} ({}): {counts}", folder.name, folder.path)]) {
             output.line(&text::escape(&line))?;
         }

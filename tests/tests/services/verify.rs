@@ -187,6 +187,26 @@ fn rot_unseen(home: &Household, file: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repositories_and_databases_are_read_before_they_count_as_equal() {
+    for options in ["", "--two-way"] {
+        let mut home = Household::found(2).await;
+        home.sh(
+            DESK,
+            "mkdir -p r/.git/refs; put r/.git/HEAD 'ref: refs/heads/main'; put r/.git/objects/ab/cdef intact
+             touch -d 2020-01-01 r/.git/objects/ab/cdef
+             { printf 'SQLite format 3\\000'; head -c 496 /dev/zero; } >x.db; put x.db-wal log",
+        );
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        let report = serde_json::to_value(verify(&home).await).expect("it is JSON");
+        assert_eq!((&report["equal"], &report["not_compared"]), (&json!(1), &json!(1)), "{options}: {report}");
+
+        rot_unseen(&home, "r/.git/objects/ab/cdef");
+        let report = verify(&home).await;
+        assert_eq!((report.equal, unexplained(&report)), (0, vec!["cdef detected".to_owned()]), "{options}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn damage_is_not_saved_with_a_rename_a_mode_or_a_new_option() {
     for (options, script, then, path, expected) in [
         ("", "mv d/photo d/new", "", "d/new", "stored"),

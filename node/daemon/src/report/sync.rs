@@ -158,6 +158,8 @@ pub struct SyncVerifyReport {
     pub equal: u64,
     /// Number of excluded entries. An excluded directory counts as one.
     pub excluded: u64,
+    /// Number of SQLite databases that have a log, and so cannot be compared as a whole.
+    pub not_compared: u64,
     /// Number of entries that differ because they are waiting to be synced. `folder` gives the reason.
     pub waiting: u64,
     /// Up to 4,096 paths that differ for no known reason (exit code 7).

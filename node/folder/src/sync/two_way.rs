@@ -30,5 +30,6 @@ mod send;
 pub use self::{backlog::BatchLimit, listing::WithheldEntries, select::first_contact::FirstContact};
 pub(super) use self::{
     context::TwoWayRounds,
+    disk::repository::is_object,
     inventory::stored_names::{InventoryAccess, recorded_name},
 };

@@ -128,6 +128,8 @@ pub struct FolderComparison {
     pub equal: u64,
     /// The number of entries that are excluded: by a pattern, or because they are special or online-only files.
     pub excluded: u64,
+    /// The number of databases that have a log, and so cannot be compared as a whole.
+    pub not_compared: u64,
     /// The number of entries that differ because they are waiting to be synced.
     pub waiting: u64,
     /// The differences that have no explanation, sorted by path.
@@ -213,6 +215,7 @@ impl FolderVerifier {
         let mut comparison = FolderComparison {
             equal: first.equal,
             excluded: first.excluded,
+            not_compared: first.not_compared,
             stored_but_excluded: first.stored_but_excluded,
             ..FolderComparison::default()
         };

@@ -3,6 +3,8 @@
 //! The walk reads the pattern files itself, and shares only the pattern matcher with the sync engine. It keeps in
 //! memory only the directories that are being compared, and the paths of those still to compare.
 
+mod repository;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{DirEntry, read_dir},
@@ -56,7 +58,7 @@ const GIT_REFERENCES: [&str; 4] = ["HEAD", "packed-refs", "refs", "reftable"];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reading {
     All,
-    /// Only the files in share `number` out of `of` shares, at a throttled rate. The other files count as equal.
+    /// Only the files in share `number` out of `of` shares, at a throttled rate.
     Slice {
         number: u64,
         of: u64,
@@ -75,6 +77,9 @@ impl Reading {
 pub(super) struct WalkTotals {
     pub(super) equal: u64,
     pub(super) excluded: u64,
+    pub(super) not_compared: u64,
+    /// The repositories that were entered. Each counts as one equal entry, unless something in it differs.
+    repositories: Vec<TreePath>,
     pub(super) differences: Vec<Difference>,
     /// Whether `differences` was truncated.
     pub(super) is_cut: bool,
@@ -85,6 +90,8 @@ impl WalkTotals {
     fn add(&mut self, more: Self) {
         self.equal += more.equal;
         self.excluded += more.excluded;
+        self.not_compared += more.not_compared;
+        self.repositories.extend(more.repositories);
         self.differences.extend(more.differences);
         if self.differences.len() > MAX_LISTED {
             // Changes that are waiting to be synced must not push a damaged file off the list.
@@ -118,14 +125,16 @@ struct DirectoryPair {
     stored: Option<ViewedEntry>,
     /// Whether the directory above was [moved in](OpenPair::is_moved_in).
     is_moved_in: bool,
+    /// See [`OpenPair::repository`].
+    repository: Option<usize>,
 }
 
 /// An entry on the disk that is not excluded.
 struct ComparedEntry {
     name: String,
     status: FileStatus,
-    /// Whether the entry is a repository, or a database with a log. Programs change their files without changing their
-    /// content, so they are not compared.
+    /// Whether the entry is a repository, a part of one, or a database with a log. Programs change their files without
+    /// changing their content, so a file is read only if it [should be as stored](OpenPair::should_be_as_stored).
     is_opaque: bool,
     /// The name and the link of the stored entry.
     stored: Option<(String, ChildLink)>,
@@ -138,6 +147,8 @@ struct OpenPair {
     /// Whether the directory, or one above it, may have been moved here since the time of [`Reading::ChangedSince`]. A
     /// move leaves the times of the entries unchanged.
     is_moved_in: bool,
+    /// The length of the path of the git repository that the directory belongs to.
+    repository: Option<usize>,
     totals: WalkTotals,
 }
 
@@ -203,8 +214,12 @@ impl FolderWalk {
     pub(super) async fn run(self) -> Result<WalkTotals> {
         let is_awaited = matches!(self.reading, Reading::All | Reading::ChangedSince(_));
         let at_once = if is_awaited { CONCURRENT_DIRECTORIES } else { 1 };
-        let mut waiting =
-            vec![DirectoryPair { path: Vec::new(), stored: Some(self.stored.clone()), is_moved_in: false }];
+        let mut waiting = vec![DirectoryPair {
+            path: Vec::new(),
+            stored: Some(self.stored.clone()),
+            is_moved_in: false,
+            repository: None,
+        }];
         let walk = Arc::new(self);
         let mut running = FuturesUnordered::new();
         let mut totals = WalkTotals::default();
@@ -220,6 +235,11 @@ impl FolderWalk {
             waiting.extend(below);
         }
         totals.differences.sort_by(|one, other| one.path.cmp(&other.path));
+        for repository in mem::take(&mut totals.repositories) {
+            let next = totals.differences.partition_point(|found| found.path < repository);
+            let differs = totals.differences.get(next).is_some_and(|found| found.path.starts_with(&repository));
+            totals.equal += u64::from(!differs);
+        }
         totals.stored_but_excluded.sort();
         Ok(totals)
     }
@@ -237,13 +257,17 @@ impl FolderWalk {
 
     /// Compares the entries of one directory, and returns the directories below it.
     async fn compare_directory(self: Arc<Self>, pair: DirectoryPair) -> Result<(WalkTotals, Vec<DirectoryPair>)> {
-        let DirectoryPair { path, stored, is_moved_in } = pair;
+        let DirectoryPair { path, stored, is_moved_in, repository } = pair;
         let links = match &stored {
             Some(stored) => Some(stored.links().await?),
             None => None,
         };
         let listed_path = path.clone();
-        let (mut open, mut entries) = match self.block(move |walk| walk.list(listed_path, links, is_moved_in)).await? {
+        let listed = self.block(move |walk| match repository {
+            Some(depth) => walk.list_in_repository(listed_path, links.unwrap_or_default(), depth),
+            None => walk.list(listed_path, links, is_moved_in),
+        });
+        let (mut open, mut entries) = match listed.await? {
             Ok(listed) => listed,
             Err(why) if path.is_empty() => {
                 return Err(FolderSyncError::Unreadable { path: self.top.clone(), why: reason(&why) });
@@ -269,7 +293,7 @@ impl FolderWalk {
             let nodes: Vec<_> = stream::iter(batch).map(read_root).buffered(BATCH).try_collect().await?;
             let mut files = Vec::new();
             for (entry, node) in nodes {
-                let is_entered = entry.status.kind == FileKind::Directory && !entry.is_opaque;
+                let is_entered = entry.status.kind == FileKind::Directory && (!entry.is_opaque || node.is_some());
                 match (entry.status.kind, node) {
                     (_, None | Some(StoredNode::Directory)) if is_entered => {
                         let child = match stored.as_ref().zip(entry.stored) {
@@ -277,10 +301,13 @@ impl FolderWalk {
                             None => None,
                         };
                         let path = open.child(&entry.name);
-                        below.push(DirectoryPair { path, stored: child, is_moved_in: open.is_moved_in });
+                        if entry.is_opaque && repository.is_none() {
+                            open.totals.repositories.push(path.clone());
+                        }
+                        let repository = repository.or(entry.is_opaque.then_some(path.len()));
+                        below.push(DirectoryPair { path, stored: child, is_moved_in: open.is_moved_in, repository });
                     }
                     (_, None) => open.entry_differs(&entry, DifferenceKind::OnlyOnDisk),
-                    (FileKind::Directory, Some(StoredNode::Directory)) => open.totals.equal += 1,
                     (FileKind::File | FileKind::Symlink, Some(node)) => files.push((entry, node)),
                     (_, Some(_)) => open.entry_differs(&entry, DifferenceKind::Content),
                 }
@@ -304,14 +331,13 @@ impl FolderWalk {
         links: Option<Vec<(String, ChildLink)>>,
         is_below_moved: bool,
     ) -> io::Result<(OpenPair, Vec<ComparedEntry>)> {
-        // The whole path may be longer than the system allows in one call.
-        let directory = path.iter().try_fold(Dir::open(&self.top)?, |above, name| above.open_directory(name))?;
+        let directory = self.open_directory(&path)?;
         let listing = DirectoryListing::read(&directory)?;
         let status = directory.status()?;
         // Moving a directory sets its change time, but not its modification time.
         let is_moved = !self.is_too_old(&status) && (links.is_none() || self.is_before_pause(status.modified.0));
         let is_moved_in = is_below_moved || is_moved;
-        let mut open = OpenPair { path, directory, is_moved_in, totals: WalkTotals::default() };
+        let mut open = OpenPair { path, directory, is_moved_in, repository: None, totals: WalkTotals::default() };
         self.scanner(&open).read_patterns(&listing, &self.top, Vec::new())?;
         // A directory that is not stored counts as a difference here only if it is empty. One with only excluded
         // entries need not be stored.
@@ -372,6 +398,11 @@ impl FolderWalk {
             }
         }
         Ok((open, entries))
+    }
+
+    fn open_directory(&self, path: &[String]) -> io::Result<Dir> {
+        // The whole path may be longer than the system allows in one call.
+        path.iter().try_fold(Dir::open(&self.top)?, |above, name| above.open_directory(name))
     }
 
     fn is_too_old(&self, status: &FileStatus) -> bool {
@@ -487,7 +518,10 @@ impl FolderWalk {
                     files.push((entry, node));
                     continue;
                 }
-                Ok(PageOutcome::Equal) => open.totals.equal += 1,
+                Ok(PageOutcome::Equal | PageOutcome::Unread) if open.repository.is_some() => {}
+                Ok(PageOutcome::Equal) if !entry.is_opaque => open.totals.equal += 1,
+                // A database's log is never compared.
+                Ok(PageOutcome::Equal | PageOutcome::Unread) => open.totals.not_compared += 1,
                 Ok(PageOutcome::Different) => {
                     open.entry_differs(&entry, DifferenceKind::Content);
                     if let (Some(found), StoredNode::File(stored)) = (open.totals.differences.last_mut(), &node) {
@@ -504,8 +538,8 @@ impl FolderWalk {
     }
 
     fn compare_page(&self, open: &OpenPair, entry: &ComparedEntry, leaves: &StoredLeaves) -> io::Result<PageOutcome> {
-        if entry.is_opaque {
-            return Ok(PageOutcome::Equal);
+        if entry.is_opaque && !open.should_be_as_stored(entry, leaves) {
+            return Ok(PageOutcome::Unread);
         }
         let has_new_mode = leaves.mode.is_some_and(|stored| (stored ^ entry.status.mode) & PERMISSIONS != 0);
         if matches!(self.reading, Reading::ChangedSince(_)) && has_new_mode && cfg!(unix) {
@@ -517,7 +551,7 @@ impl FolderWalk {
         if let Reading::Slice { number, of } = self.reading
             && share_of(&open.child(&entry.name)) % of != number
         {
-            return Ok(PageOutcome::Equal);
+            return Ok(PageOutcome::Unread);
         }
         let file = open.directory.open_file(&entry.name)?;
         if file.status()?.kind != FileKind::File || !leaves.page_matches(&file)? {
@@ -545,6 +579,7 @@ enum PageOutcome {
     Equal,
     EqualSoFar,
     Different,
+    Unread,
 }
 
 /// The entries of a stored directory that no entry on the disk has been paired with yet.

@@ -234,6 +234,7 @@ impl ApiCommand for SyncVerifyRequest {
         Ok(single_item(SyncVerifyReport {
             equal: found.equal,
             excluded: found.excluded,
+            not_compared: found.not_compared,
             waiting: found.waiting,
             unexplained: found.unexplained.iter().map(|found| difference_line(&folder.path, found)).collect(),
             stored_but_excluded: found.stored_but_excluded.iter().map(in_store).collect(),
