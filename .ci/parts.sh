@@ -15,9 +15,8 @@ longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|t
   | (binary(simulation) & test(/^sites::nine_hundred_and_ninety_nine_nodes/))
   | (binary(services) & test(/::a_busy_file_displaces_no_replaced_content|::two_households_swap_space_for_90_days/))
   | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_(a_prune|an_erasure))/))'
-# The tests that CI may postpone. One browser test always runs.
-costly_names="^($(grep -v '^#' .ci/costly-tests | paste -sd '|'))"
-costly_tests="test(/$costly_names/) - test(=browser::files_machines_and_verdict_are_shown)"
+# These tests only repeat others with more seeds or in another browser, so `scripts/soak.sh` runs them instead of CI.
+repeating_tests='(binary(simulation) & test(/::later_seeds/)) | (binary(machines) & test(/^browser::(firefox|webkit)/))'
 
 fail() { echo "CI: $*" >&2 && exit 1; }
 need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
@@ -92,7 +91,6 @@ without_skips() {
 }
 
 part_tests() {
-  need fusermount3
   cargo test --quiet --locked --workspace --no-run
   # `cargo test` has no time limit of its own. 30 minutes is four times what it takes on two slow, busy cores.
   RUST_TEST_THREADS=6 without_skips timeout --verbose 30m cargo test --locked --workspace --no-fail-fast </dev/null
@@ -110,10 +108,10 @@ run_suites() {
     --filterset "($1) & not ($scenarios) & not ($longest_tests) & not (binary(daemons) & test(/^upgrade::/))"
 }
 
-part_suites() { run_suites "not ($costly_tests)"; }
+part_suites() { run_suites "not ($repeating_tests)"; }
 
-part_costly() {
-  run_suites "$costly_tests"
+part_repeats() {
+  run_suites "$repeating_tests"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }
@@ -180,12 +178,11 @@ part_rustdoc() {
   cargo_lint doc --lib --bin '[!p]*' --examples --no-deps --document-private-items
 }
 
-# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG...: fails unless nextest ran every test that `cargo test` ignored as
-# "run by .ci/run". Without a log of the costly tests, it does not expect those.
+# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG: fails unless nextest ran every test that `cargo test` ignored as
+# "run by .ci/run"
 check_ignored_tests_ran() {
   local missed
   missed=$(comm -23 <(sed -n 's|^test \(.*\) \.\.\. ignored, run by \.ci/run$|\1|p' "$1" | sort -u) \
-    <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "${@:2}" | sort -u))
-  (($# > 2)) || missed=$(sed -E "/$costly_names/d" <<<"$missed")
+    <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "$2" | sort -u))
   [[ -z $missed ]] || { printf 'These tests are meant to run in CI, but did not run:\n%s\n' "$missed" && false; }
 }

@@ -16,7 +16,7 @@ Soak tests (default: all):
   simulator     simulates the repair loops of networks through days of faults
   properties    the protocol's property tests
   chaos         random faults among real daemons; with root, on real links and disks
-  longest       CI's costly tests, simulated years, and each fault of a backup; needs root; ignores --seed and --minutes
+  longest       simulated years, each fault of a backup, and more browsers; needs root; ignores --seed and --minutes
   clients       the current versions of nextcloudcmd, restic and rclone; needs root; ignores --seed and --minutes
   upgrade       upgrades a household from the last release, which it builds; ignores --seed and --minutes
   fuzz          fuzzes every decoder; needs a nightly toolchain and cargo-fuzz
@@ -75,7 +75,7 @@ trial_chaos() {
 }
 
 trial_longest() {
-    .ci/run costly longest
+    .ci/run repeats longest
 }
 
 trial_clients() {

@@ -13,7 +13,7 @@ use p2p_simulator::{
 
 use crate::steps::{HOUR, MINUTE, apply, wait};
 
-/// The seeds are split between two tests, so that CI runs the first ones even if it postpones its costly tests.
+/// The seeds are split between two tests, because CI leaves the later ones to the soak tests.
 fn check_seeds(seeds: Range<u64>) {
     for seed in seeds {
         offices::run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));

@@ -33,7 +33,7 @@ fn two_sites(at_home: usize, far: &[u64]) -> World {
     world
 }
 
-/// The seeds are split between two tests, so that CI runs the first ones even if it postpones its costly tests.
+/// The seeds are split between two tests, because CI leaves the later ones to the soak tests.
 fn check_seeds(seeds: Range<u64>) {
     let stats = seeds.clone().map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
     let evicting = stats.filter(|stats| stats.evicted > 0).count();

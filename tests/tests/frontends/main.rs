@@ -8,8 +8,6 @@ mod cli;
 mod dashboard;
 mod folders;
 mod gateway;
-#[cfg(target_os = "linux")]
-mod mount;
 mod restic;
 mod tutorial;
 mod webdav;

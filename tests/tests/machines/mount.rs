@@ -19,7 +19,7 @@ use std::fs::File;
 use libtest_mimic::Trial;
 use p2p_tests::{
     mount::Mount,
-    process::{TIMEOUT, UserHome, wait::check, wait_until},
+    process::{Cluster, TIMEOUT, UserHome, wait::check, wait_until},
 };
 
 use crate::{NODE, trial_with};
@@ -32,6 +32,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("absent_machines_give_eio_and_cached_files_stay_readable", BASIC, reading::absent_holder),
         trial("open_files_outlast_the_daemon_and_saved_ones_the_mount", BASIC, faults::kills),
+        trial("an_orderly_stop_saves_open_files", BASIC, faults::orderly_stops),
         trial("other_machines_changes_appear_and_are_never_overwritten", BASIC, sharing::two_machines),
         trial("only_what_is_touched_is_fetched_and_sent", BASIC, reading::traffic),
         trial("a_power_cut_or_a_full_disk_loses_nothing_that_was_saved", BASIC, faults::disk),
@@ -40,6 +41,7 @@ pub fn trials() -> Vec<Trial> {
         trial("random_large_and_sparse_writes_read_back", BASIC, writing::contents),
         trial("calls_behave_as_on_a_local_disk_within_the_limits", BASIC, writing::calls),
         trial("names_and_their_versions_are_folders", BASIC, names::names_and_versions),
+        trial("added_and_copied_files_reach_the_other_machine", &["fusermount3"], exchange),
         trial("the_command_mounts_refuses_and_ends", BASIC, command::life_cycle),
         trial("an_ordinary_user_mounts_and_no_other_enters", &["fusermount3", "setpriv"], command::ordinary_user),
     ]
@@ -50,6 +52,18 @@ fn trial(name: &str, programs: &'static [&'static str], body: fn() -> Result<(),
         File::options().read(true).write(true).open("/dev/fuse").map_err(|error| format!("/dev/fuse: {error}"))?;
         body()
     })
+}
+
+fn exchange() -> Result<(), String> {
+    let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(["--replicas", "2"]));
+    let laptop = UserHome::new(cluster.nodes.remove(0), "mkdir -p docs/taxes; printf paid >docs/taxes/2025");
+    let nas = UserHome::new(cluster.nodes.remove(0), "mkdir Store letters; printf draft >letters/one");
+    laptop.text("add --name docs docs");
+    let _mount = Mount::start(&nas.node, &nas.path("Store"), &[]);
+    assert_eq!(nas.shell("ls Store/docs; cat Store/docs/taxes/2025"), "taxes\npaid");
+    nas.shell("cp -r letters Store; printf ' 2' >>Store/letters/one");
+    laptop.node.wait_for_file("letters/one", Some("draft 2"));
+    Ok(())
 }
 
 /// Starts the only machine of a network.

@@ -352,15 +352,13 @@ async fn recorded_mode_follows_an_unpublished_move() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
 async fn moved_entries_keep_inherited_owners() {
     const ALICE: u32 = 61001;
     const BOB: u32 = 61002;
     const SAVED_OVER: [&str; 4] =
         ["docs/bob/by-command", "docs/bob/by-dav", "docs/bob/by-mount", "other/bob/by-command"];
-    if !p2p_node_platform::is_superuser() {
-        eprintln!("skipped: only the superuser can change owners");
-        return;
-    }
+    assert!(p2p_node_platform::is_superuser(), "only the superuser can change owners");
     let home = Household::found(1).await;
     let path = |path: &str| home.machines.home(NAS, path);
     let give = |entry: &str, user: u32| chown(path(entry), Some(user), Some(user)).unwrap();

@@ -53,9 +53,6 @@ fn get(home: &Household, reader: Machine) -> impl Future<Output = BTreeMap<Strin
 
 #[tokio::test(start_paused = true)]
 async fn holder_sends_a_film_about_twice_to_each_site_and_readers_are_no_copies() {
-    if p2p_node_platform::machine::has_battery() {
-        return eprintln!("skipped, because a machine with a battery does not lend");
-    }
     let site_of = |reader: usize| if reader < 6 { "home" } else { "cabin" };
     let (home, readers) = cinema(7, |reader, settings| settings.site = site_of(reader).parse().ok()).await;
     let supplied = join_all(readers.iter().map(|reader| get(&home, *reader))).await;

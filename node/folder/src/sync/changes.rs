@@ -128,9 +128,19 @@ impl ChangeInbox {
     fn receive(&self, top: &Path, event: &Event) {
         let mut paths: Vec<_> = event.paths.iter().map(|path| changed_path(top, path)).collect();
         paths.retain(|path| !self.filter.hides(path));
-        if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
-            paths.iter().for_each(|path| self.copies.end(path));
-            lock(&self.pending).closed.extend(paths.iter().cloned());
+        match event.kind {
+            EventKind::Access(AccessKind::Close(AccessMode::Write)) => {
+                paths.iter().for_each(|path| self.copies.end(path));
+                lock(&self.pending).closed.extend(paths.iter().cloned());
+            }
+            EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)) => {
+                paths.iter().for_each(|path| self.copies.end(path));
+            }
+            // Only Linux reports the close that must follow.
+            EventKind::Modify(ModifyKind::Data(_)) if cfg!(target_os = "linux") => {
+                paths.iter().for_each(|path| self.copies.note_write(path));
+            }
+            _ => {}
         }
         if event.kind == EventKind::Modify(ModifyKind::Name(RenameMode::Both))
             && let [from, to] = &paths[..]
@@ -334,6 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(windows, ignore = "Wine, which runs these tests, does not report all changes")]
     fn a_busy_file_that_is_excluded_is_no_change() -> std::io::Result<()> {
         let directory = tempfile::tempdir()?;
         let top = directory.path().canonicalize()?;
@@ -343,9 +354,6 @@ mod tests {
         let watcher = FolderWatcher::new(&top, inbox.clone());
         watcher.watch(&[]);
         watcher.watch(&["cache"]);
-        if watch_defect().is_some() {
-            return Ok(());
-        }
         for file in ["app.log", "cache/file", "letter"] {
             fs::write(top.join(file), "line")?;
         }
