@@ -24,6 +24,13 @@ pub fn trials() -> Vec<Trial> {
             &["git", "setfacl"],
             file_systems::inheritance,
         ),
+        trial_with(
+            "two_way::a_mode_without_its_acl_or_group_admits_nobody",
+            &["setfacl"],
+            file_systems::narrowed_modes,
+        ),
+        trial_with("two_way::patterns_ignore_case_where_the_disk_does", &[], file_systems::pattern_case),
+        trial_with("two_way::a_sparse_file_needs_space_only_for_its_data", &[], file_systems::sparse_file),
         trial_with("two_way::a_mounted_disk_is_synced_as_a_folder_of_its_own", &[], file_systems::nested_mount),
         trial_with("two_way::a_kill_at_any_step_makes_no_copy_and_no_version", &["strace"], swaps::kills),
         trial_with("two_way::saves_that_land_during_a_swap_are_kept", &["strace"], swaps::saves),

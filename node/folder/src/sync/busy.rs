@@ -1,7 +1,7 @@
 //! Postpones files that are still being written to a later sync round, up to a deadline.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::File,
     path::PathBuf,
     sync::Mutex,
@@ -49,35 +49,78 @@ pub(super) fn may_be_copying(modified: i64) -> bool {
     now.abs_diff(modified.max(0).cast_unsigned()) < UNFINISHED_PATIENCE.as_secs()
 }
 
-/// The files that programs were found to be copying into a folder, each with its descriptor and with the end of its
-/// wait. A file waits only once for each opening, because it may be a program's redirected output, which stays open.
+/// One opening of a file that is being copied.
+#[derive(Debug)]
+struct RunningCopy {
+    /// `None` if the daemon may not inspect the program's descriptors.
+    descriptor: Option<PathBuf>,
+    waits_until: Instant,
+}
+
+/// The files that programs are copying into a folder. A file waits only once for each opening, because it may be a
+/// program's redirected output, which stays open.
 #[derive(Default, Debug)]
-pub(crate) struct RunningCopies(Mutex<HashMap<TreePath, (PathBuf, Instant)>>);
+pub(crate) struct RunningCopies {
+    copies: Mutex<HashMap<TreePath, RunningCopy>>,
+    /// The files that have had a write event, and no close event since.
+    unclosed: Mutex<HashSet<TreePath>>,
+}
 
 impl RunningCopies {
-    /// Returns whether a changed file must wait for the program that is copying it. Blocks.
-    pub(super) fn holds_back(&self, file: &File, path: &[String], open_files: &OpenFiles) -> bool {
-        let find_copier = || open_files.copier(path.last()?, file.status().ok()?.id);
+    /// Returns whether a changed file must wait for the program that is copying it. `saved_size` is `None` for a new
+    /// file. Blocks.
+    pub(super) fn holds_back(
+        &self,
+        file: &File,
+        path: &[String],
+        saved_size: Option<u64>,
+        open_files: &OpenFiles,
+    ) -> bool {
         // Ask for a lease first, because that is far cheaper than listing the descriptors of all processes.
-        let copier = if platform::has_writer(file) == Some(false) { None } else { find_copier() };
-        let Some(descriptor) = copier else {
+        let has_writer = platform::has_writer(file);
+        let (Some(name), Ok(status), None | Some(true)) = (path.last(), file.status(), has_writer) else {
             self.end(path);
             return false;
         };
-        let copies = &mut *lock(&self.0);
+        let descriptor = open_files.copier(name, status.id);
+        // The program may belong to another user, or hide its descriptors, as OpenSSH's file server does.
+        let is_hidden_copy = || {
+            let is_open = has_writer.unwrap_or_else(|| lock(&self.unclosed).contains(path));
+            let has_begun_anew =
+                saved_size.is_none_or(|saved| status.size < saved) || lock(&self.copies).contains_key(path);
+            is_open && has_begun_anew && !open_files.has_writer(name, status.id) && !is_database(file, &status)
+        };
+        if descriptor.is_none() && !is_hidden_copy() {
+            lock(&self.copies).remove(path);
+            return false;
+        }
+        let copies = &mut *lock(&self.copies);
         // Entries remain if a file is renamed while it is open. Dropping them at worst makes a file wait again.
         if copies.len() >= MAX_FILES {
             copies.clear();
         }
-        if copies.get(path).is_none_or(|(known, _)| known != descriptor) {
-            copies.insert(path.to_vec(), (descriptor.to_owned(), Instant::now() + UNFINISHED_PATIENCE));
+        if copies.get(path).is_none_or(|known| known.descriptor.as_deref() != descriptor) {
+            let waits_until = Instant::now() + UNFINISHED_PATIENCE;
+            copies.insert(path.to_vec(), RunningCopy { descriptor: descriptor.map(PathBuf::from), waits_until });
         }
-        Instant::now() < copies[path].1
+        Instant::now() < copies[path].waits_until
     }
 
-    /// Notes that a file was closed, so that it waits again at its next opening.
+    /// Notes a write event, on a system that also reports when a file is closed.
+    pub(super) fn note_write(&self, path: &TreePath) {
+        let unclosed = &mut *lock(&self.unclosed);
+        if unclosed.len() >= MAX_FILES {
+            unclosed.clear();
+        }
+        if !unclosed.contains(path) {
+            unclosed.insert(path.clone());
+        }
+    }
+
+    /// Notes that a file was closed or removed, so that it waits again at its next opening.
     pub(super) fn end(&self, path: &[String]) {
-        lock(&self.0).remove(path);
+        lock(&self.copies).remove(path);
+        lock(&self.unclosed).remove(path);
     }
 }
 

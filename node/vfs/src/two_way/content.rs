@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::{
-    export::DiskSources,
+    export::{DiskSources, sparse_bytes},
     inspect::{MAX_PATH_BYTES, ResolvedNode},
     scanner::is_temporary_in_repository,
 };
@@ -188,6 +188,12 @@ impl EntryReader {
             return Ok(None);
         }
         Ok(self.nodes.valid(decode(&self.nodes.read(link.cid).await?))?.metadata().mtime)
+    }
+
+    /// Returns the space that a file needs if its runs of zeros become holes, or `None` if it is unavailable.
+    #[boxed]
+    pub async fn sparse_bytes(&self, link: ChildLink, block_bytes: u64) -> Option<u64> {
+        sparse_bytes(&self.nodes.source, &self.nodes.read(link.cid).await.ok()?, block_bytes).await
     }
 
     /// Returns whether `stored` has the same content as the local file `own`, whose data is `bytes`, even if the two

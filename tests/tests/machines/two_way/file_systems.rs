@@ -205,6 +205,55 @@ pub fn inheritance() -> Result<(), String> {
     Ok(())
 }
 
+pub fn narrowed_modes() -> Result<(), String> {
+    let folder = FolderOnDisk::begin(SmallDisk::new(8)?, false, "true");
+    folder.on_disk(
+        "mkdir -m 700 shared; for f in list tax wages; do echo $f >$f; done; chmod 640 list wages; chmod 600 tax
+        setfacl -m u:4002:rx shared; setfacl -m u:4002:r tax; chgrp 4100 wages",
+    );
+    let rights = || folder.on_disk("getfacl -n list shared tax wages");
+    let before = rights();
+    folder.sync("--two-way");
+    const MODES: &str = "stat -c %a list shared tax wages | xargs";
+    assert_eq!(folder.on_desk(MODES), "640 700 600 600");
+
+    folder.on_desk("for f in tax wages; do echo more >>$f; done");
+    folder.sync("--two-way");
+    folder.assert_same_content();
+    assert_eq!(rights(), before, "the narrowed mode changes nothing where it came from");
+    folder.on_disk("echo again | tee -a tax wages");
+    folder.sync("--two-way");
+    assert_eq!(folder.on_desk(MODES), "640 700 600 600");
+
+    // The second add takes the files from the scan cache.
+    folder.on_disk("cp -a . ../added; rm -r ../added/.p2p-sync; touch -d 2020-01-01 ../added/*");
+    for _ in 0..2 {
+        folder.lap.run_words(&["add", "--name", "added", utf8(&folder.disk.path().join("added"))]).ok();
+        folder.desk.run("get --fresh added -o got").ok();
+        assert_eq!(folder.desk.shell(&format!("cd got; {MODES}; rm -r ../got")), "640 700 600 600");
+    }
+    Ok(())
+}
+
+pub fn pattern_case() -> Result<(), String> {
+    for (place, expected) in [(FolderPlace::Exfat, "list"), (FolderPlace::Ext4, "Private list")] {
+        let work = ScratchDir::new("case");
+        let folder = FolderOnDisk::begin(place.mount(&work)?, false, "true");
+        folder.on_disk("mkdir Private; echo secret >Private/diary; echo 1 >list; echo private >.p2pignore");
+        folder.sync("--two-way");
+        assert_eq!(folder.on_desk("LC_ALL=C ls | xargs"), expected, "{place:?}");
+    }
+    Ok(())
+}
+
+pub fn sparse_file() -> Result<(), String> {
+    let folder = FolderOnDisk::begin(SmallDisk::new(24)?, false, "truncate -s 48M image; echo boot >>image");
+    folder.on_disk("true");
+    folder.sync("--two-way");
+    folder.assert_same_content();
+    Ok(())
+}
+
 pub fn nested_mount() -> Result<(), String> {
     for direction in ["--two-way", "--yes"] {
         let folder = FolderOnDisk::begin(SmallDisk::new(8)?, false, "echo 0 >k");

@@ -1,14 +1,14 @@
-//! Tests how mtimes are synced. An mtime that is set back is synced like a mode change, but any other change of the
-//! mtime alone does not trigger a sync.
+//! Tests that a changed mtime is synced like a changed mode.
 
 use crate::household::{DESK, Household, PI};
 
 #[tokio::test(start_paused = true)]
-async fn only_a_date_that_is_set_back_by_over_a_day_is_synced() {
+async fn every_changed_date_is_synced() {
     let mut home = Household::two_way("put small 0; seq 50000 >large; touch -d '2024-05-10 12:00' small large").await;
     for (machine, date, other_has, new_versions) in [
-        (DESK, "2024-05-09 13:00", "2024-05-10 12:00", 0),
-        (DESK, "2025-01-01 00:00", "2024-05-10 12:00", 0),
+        (DESK, "2024-05-10 12:00", "2024-05-10 12:00", 0),
+        (DESK, "2024-05-10 06:00", "2024-05-10 06:00", 1),
+        (PI, "2025-01-01 00:00", "2025-01-01 00:00", 1),
         (DESK, "2020-07-01 08:00", "2020-07-01 08:00", 1),
         (PI, "1975-03-02 09:00", "1975-03-02 09:00", 1),
     ] {
@@ -41,9 +41,9 @@ async fn a_later_date_survives_other_changes_of_metadata() {
         }
         home.change(DESK, "true").await;
         home.meet().await;
-        for (machine, year) in [(DESK, 2024), (PI, 2015)] {
+        for machine in [DESK, PI] {
             let found = home.sh(machine, &format!("date -r {file} +%Y; stat -c %a {file}"));
-            assert_eq!(found, format!("{year}\n{mode}"), "{file}");
+            assert_eq!(found, format!("2024\n{mode}"), "{file}");
         }
     }
 }

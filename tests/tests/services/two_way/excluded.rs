@@ -100,6 +100,25 @@ async fn a_folder_knows_its_name_and_options_after_a_move() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_choice_follows_a_local_move() {
+    for (chosen, script, expected) in [
+        (json!(["taxes"]), "mv taxes tax; put tax/new 3", "other/k=1 tax/2025/a=0 tax/new=3"),
+        (json!(["taxes"]), "mkdir old; put old/own 2; mv taxes old", "old/taxes/2025/a=0 other/k=1"),
+        (json!(["taxes", "2025"]), "mv taxes tax; put tax/own 2", "other/k=1 tax/2025/a=0"),
+        (json!(["taxes"]), "mv taxes tax; put taxes/new 3", "other/k=1 tax/2025/a=0 taxes/new=3"),
+    ] {
+        let home = Household::found(3).await;
+        home.sh(DESK, "put taxes/2025/a 0; put other/k 1");
+        home.sync(DESK).await;
+        home.sync_with(PI, json!({ "options": { "only": [chosen] } })).await.expect("it joins");
+        let line = home.change(PI, script).await;
+        assert_eq!((line.state, &*home.stored_docs().await), (SyncState::InStep, expected), "{script}");
+        home.sync(DESK).await;
+        assert_eq!(home.files(DESK), expected, "{script}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_narrower_choice_sends_or_names_the_pending_changes() {
     let home = Household::two_way("put a/f 0; put b/f 0; put c/f 0").await;
     home.sh(PI, "put c/f 1");

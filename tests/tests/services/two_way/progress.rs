@@ -204,6 +204,25 @@ async fn a_copy_in_progress_waits_once_for_each_opening_and_a_log_does_not() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn a_new_file_waits_for_a_writer_whose_descriptor_cannot_be_seen() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, "put k 1").await;
+        // The descriptor keeps the name under which the file was opened, so the daemon does not find it.
+        let outside = folder.home.machines.home(DESK, "outside");
+        let mut film = File::create(&outside).expect("a writable file");
+        film.write_all(b"half").expect("a writable file");
+        folder.home.sh(DESK, "ln ../outside film; rm ../outside; put k 2");
+        folder.until_stored("k", "2").await;
+        until("it waits", async || folder.waits("film", WaitingReason::Unfinished).await).await;
+        assert_eq!(folder.stored("film").await, None);
+        film.write_all(b" and half").expect("a writable file");
+        drop(film);
+        folder.until_stored("film", "half and half").await;
+    }
+}
+
 async fn set_capacity(home: &mut Household, machine: Machine, bytes: u64) {
     home.restart_with(machine, |settings| settings.capacity_bytes = Some(bytes)).await;
 }

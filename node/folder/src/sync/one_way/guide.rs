@@ -142,16 +142,18 @@ impl RoundGuide {
         advice
     }
 
-    fn is_being_copied(&self, path: &[String], found: &FoundFile<'_>) -> bool {
+    fn is_being_copied(&self, path: &[String], found: &FoundFile<'_>, saved_size: Option<u64>) -> bool {
         may_be_copying(found.status.modified.0)
-            && found.file.is_some_and(|file| self.inbox.copies.holds_back(file, path, &lock(&self.open_files)))
+            && found
+                .file
+                .is_some_and(|file| self.inbox.copies.holds_back(file, path, saved_size, &lock(&self.open_files)))
     }
 
     /// Returns the advice for a file that waits because it is still being written.
     fn postpone(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> Option<FileAdvice> {
         let before = self.postponed_before.as_ref()?;
         // Unlike other busy files, a copy in progress waits even if it has no saved version.
-        let (sign, advice) = if self.is_being_copied(&owned(path), found) {
+        let (sign, advice) = if self.is_being_copied(&owned(path), found, saved_size) {
             (BusySign::Unfinished, FileAdvice::Keep)
         } else if found.is_new {
             return None;

@@ -40,8 +40,10 @@ pub(crate) struct TwoWayRounds {
     pub(crate) must_store: HashSet<TreePath>,
     /// The entries whose download failed, with the reasons. They are not fetched again until the next retry.
     pub(crate) failed: HashMap<Dot, String>,
-    /// The entries that, in the last full scan, were excluded only by patterns that the folder no longer has.
+    /// The entries that, in the last full scan, were excluded only by patterns that the folder does not have.
     pub(crate) withheld: Option<WithheldEntries>,
+    /// The chosen paths whose directories have been moved on this disk. They stay chosen until the move is sent.
+    pub(crate) left_places: Vec<TreePath>,
     /// The number of online-only cloud placeholders that the last full scan found.
     pub(crate) placeholders: u64,
     pub(crate) read_time: Duration,
@@ -67,6 +69,7 @@ impl TwoWayRounds {
             must_store: HashSet::new(),
             failed: HashMap::new(),
             withheld: None,
+            left_places: Vec::new(),
             placeholders: 0,
             read_time: MIN_READ_TIME,
             backlog: SendBacklog::default(),

@@ -39,6 +39,8 @@ pub(crate) struct DiskAbilities {
     pub(crate) keeps_modes: bool,
     /// Whether a file can be given a modification time.
     pub(crate) keeps_times: bool,
+    /// Whether it stores only even seconds, as FAT does. FAT's times are also local, so they shift with the time zone.
+    pub(crate) has_fat_times: bool,
 }
 
 /// An open folder. Every method blocks.
@@ -54,6 +56,8 @@ pub(crate) struct FolderDisk {
     pub(crate) reserved: Vec<FileId>,
     /// The folder's owner, if the daemon has the privilege to change the owner of files.
     pub(crate) owner: Option<(u32, u32)>,
+    /// The group of the folder's top directory.
+    pub(crate) top_group: u32,
     /// What files inherit when they are created in the private directory.
     pub(crate) staging: Inheritance,
     /// Makes the next round wait for the blocking threads of an interrupted round, which still hold the folder's lock.
@@ -87,9 +91,10 @@ impl FolderDisk {
         let data_dir = data_dir.and_then(|path| platform::status(path).ok());
         let reserved = data_dir.iter().chain([&private.status()?]).map(|status| status.id).collect();
         let abilities = known.map_or_else(|| probe(&private), Ok)?;
-        let owner = Some(root.status()?.owner).filter(|owner| platform::is_superuser() && *owner != (0, 0));
+        let top_owner = root.status()?.owner;
+        let owner = Some(top_owner).filter(|owner| platform::is_superuser() && *owner != (0, 0));
         let staging = Inheritance::of(&private)?;
-        Ok(Self { root, private, abilities, reserved, owner, staging, turn: None })
+        Ok(Self { root, private, abilities, reserved, owner, top_group: top_owner.1, staging, turn: None })
     }
 
     /// Undoes [`create`](Self::create) for a folder whose sync never started, unless the private directory has other
@@ -182,8 +187,8 @@ fn claim(private: &Dir) -> io::Result<()> {
 
 pub(crate) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     const NAME: &str = ".p2p-mode";
-    /// A Unix time in 2001, which is in the range of every file system.
-    const SECONDS: i64 = 1_000_000_000;
+    /// An odd Unix time in 2001, which is in the range of every file system.
+    const SECONDS: i64 = 1_000_000_001;
     let _stays_visible = private.hide();
     let _absent = private.remove_file(NAME);
     let file = private.create_file(NAME, 0o600)?;
@@ -191,9 +196,10 @@ pub(crate) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     let keeps_modes = keeps(0o640) && keeps(0o705);
     drop(file);
     let dated = private.set_time_of(NAME, (SECONDS, 0)).and_then(|()| private.status_of(NAME));
-    let keeps_times = dated.is_ok_and(|found| found.modified.0.abs_diff(SECONDS) <= ROUNDING_SECONDS.unsigned_abs());
+    let error = dated.map_or(u64::MAX, |found| found.modified.0.abs_diff(SECONDS));
+    let keeps_times = error <= ROUNDING_SECONDS;
     private.remove_file(NAME)?;
-    Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes, keeps_times })
+    Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes, keeps_times, has_fat_times: error > 0 })
 }
 
 pub(crate) fn short_hash(numbers: &[u64]) -> u64 {
@@ -225,7 +231,7 @@ pub(crate) fn child_path(directory: &[String], name: &str) -> TreePath {
 }
 
 /// The granularity of modification times on FAT.
-pub(crate) const ROUNDING_SECONDS: i64 = 2;
+pub(crate) const ROUNDING_SECONDS: u64 = 2;
 
 pub(crate) const DISPLACED_ENDING: &str = ".old";
 

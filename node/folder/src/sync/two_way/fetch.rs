@@ -14,6 +14,7 @@ use std::{
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::{export::supports_holes, scanner::TWO_WAY_DIRECTORY};
 use p2p_node_platform as platform;
 use p2p_node_util::io_reason::reason;
 use p2p_protocol::two_way::{ContentId, Dot, EntryContent, StateKind};
@@ -38,6 +39,8 @@ use crate::sync::{Result, intake::SMALL_BYTES, unblock};
 const CONCURRENT_FILES: usize = 32;
 
 type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
+
+type SparseSizes = HashMap<ContentId, u64>;
 
 type Inheritances = HashMap<DirectoryKey, Arc<Inheritance>>;
 
@@ -136,10 +139,11 @@ pub(crate) async fn begin_download(
             None => untried.push(step.clone()),
         }
     }
+    let sparse = sparse_sizes(round, &untried).await?;
     // Look for local sources only now: a moved file whose old path had to be freed is in the private directory by
     // this point, and its content is found there.
-    let checked = round.folder.with(|folder| {
-        let (batch, inheritances) = possible(folder, untried)?;
+    let checked = round.folder.with(move |folder| {
+        let (batch, inheritances) = possible(folder, untried, &sparse)?;
         Ok((local_sources(folder, &batch), batch, inheritances))
     });
     let (sources, batch, inheritances) = checked.await?;
@@ -280,13 +284,43 @@ fn free_slot(folder: &OpenFolder) -> u64 {
         .max(folder.busy_slots.end)
 }
 
+/// Returns the space that the large files of the `steps` need, given that their runs of zeros become holes. That takes
+/// further reads, so nothing is returned if the files fit anyway.
+async fn sparse_sizes(round: &RoundContext<'_>, steps: &[WantedFile]) -> Result<SparseSizes> {
+    let contents = steps.iter().filter_map(WantedFile::entry).map(|entry| &entry.content);
+    let large = Vec::from_iter(contents.filter(|content| content.size >= SMALL_BYTES && content.logs.is_empty()));
+    let mut sizes = SparseSizes::new();
+    if large.is_empty() {
+        return Ok(sizes);
+    }
+    let bytes = steps.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
+    let probed = round.folder.with(move |folder| {
+        let block_bytes = folder.disk.private.disk_space()?.block_bytes;
+        let is_tight = bytes >= folder.available_bytes()? / 2;
+        Ok((is_tight && supports_holes(&folder.watcher.root.join(TWO_WAY_DIRECTORY))).then_some(block_bytes))
+    });
+    let Some(block_bytes) = probed.await? else { return Ok(sizes) };
+    for content in large {
+        let needed = round.snapshot.reader.sparse_bytes(content.node, block_bytes).await;
+        sizes.extend(needed.map(|bytes| (content.id, bytes)));
+    }
+    Ok(sizes)
+}
+
 /// Returns the steps that nothing obstructs, so that no file is fetched in vain. Also returns what new files
 /// inherit from each of their directories.
-fn possible(folder: &mut OpenFolder, mut steps: Vec<WantedFile>) -> io::Result<(Vec<WantedFile>, Inheritances)> {
+fn possible(
+    folder: &mut OpenFolder,
+    mut steps: Vec<WantedFile>,
+    sparse: &SparseSizes,
+) -> io::Result<(Vec<WantedFile>, Inheritances)> {
     let block_bytes = folder.disk.private.disk_space()?.block_bytes;
     let bytes_of = |folder: &OpenFolder, step: &WantedFile| match step.size() {
         Some(size) if size < MIN_REUSED_BYTES => size + block_bytes,
-        Some(size) => size.saturating_add(block_bytes).saturating_sub(partial_bytes(folder, step)),
+        Some(size) => {
+            let needed = step.entry().and_then(|entry| sparse.get(&entry.content.id)).map_or(size, |bytes| *bytes);
+            needed.saturating_add(block_bytes).saturating_sub(partial_bytes(folder, step))
+        }
         None => 0,
     };
     let lacking = steps

@@ -177,14 +177,12 @@ impl SharedFolder {
     }
 }
 
-/// A recorded file that another machine has sent again with the same bytes, and perhaps with an earlier date.
+/// A recorded file that another machine has sent again with the same bytes, and perhaps with another date.
 #[derive(Debug)]
 pub(crate) struct ResentFile {
     pub(crate) directory: DirectoryKey,
     pub(crate) disk_name: String,
     pub(crate) root: ChildLink,
-    /// Whether the mode has changed. That explains why the file was sent, so its date is not taken for a correction.
-    pub(crate) has_new_mode: bool,
 }
 
 /// The free space that is reserved for the inventory, because no change can be sent if the inventory cannot be written.

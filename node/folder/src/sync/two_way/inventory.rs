@@ -72,11 +72,11 @@ pub(crate) struct FileNote {
     pub(crate) stamp: Option<u64>,
     /// As [`DirectoryNote::is_hidden`].
     pub(crate) is_hidden: bool,
-    /// The earliest [modification time](super::scan::dates) with which these bytes have been synced, in Unix seconds, if it
-    /// is known. It is saved after the note in the file's row.
+    /// The [modification time](super::scan::dates) that the file had on this disk when it was last synced, in Unix
+    /// seconds, if it is known. It is saved after the note in the file's row.
     #[serde(skip)]
-    pub(crate) earliest_date: Option<i64>,
-    /// Set for a repository, if it is known. It is saved after `earliest_date`.
+    pub(crate) date: Option<i64>,
+    /// Set for a repository, if it is known. It is saved after `date`.
     #[serde(skip)]
     pub(crate) base: Option<Box<RepositoryBase>>,
 }
@@ -95,7 +95,7 @@ impl FileNote {
             digest: None,
             stamp: None,
             is_hidden: false,
-            earliest_date: None,
+            date: None,
             base: None,
         }
     }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use p2p_node_content::scanner::{HoldCause, WithheldPaths};
+use p2p_node_platform::FileTime;
 use p2p_node_util::plain_text::composed;
 use p2p_node_vfs::tree::{TreePath, composed_path};
 use p2p_protocol::two_way::{ContentId, EntryContent, StateFile, StateKind, StateLayout};
@@ -18,8 +19,9 @@ use super::{
 /// The result of reading an entry from disk.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadEntry {
-    /// The entry's content, with the mode that it has on disk.
+    /// The entry's content, with the [portable](super::disk::FolderDisk::portable_mode) form of `disk_mode`.
     pub(crate) content: EntryContent,
+    pub(crate) disk_mode: Option<u32>,
     /// The id that other frontends derive from the entry's root, which depends on the chunk boundaries actually used.
     /// The id in `content` uses the standard boundaries, on which all releases agree.
     pub(crate) id_as_cut: ContentId,
@@ -27,6 +29,24 @@ pub(crate) struct ReadEntry {
     pub(crate) stamp: Option<u64>,
     /// Whether the entry's chunks were stored, as opposed to only hashed.
     pub(crate) is_stored: bool,
+}
+
+impl ReadEntry {
+    /// Returns the bits of the mode on disk that depend on the entry's ACL or group.
+    pub(crate) fn local_bits(&self) -> u32 {
+        self.disk_mode.zip(self.content.mode).map_or(0, |(on_disk, portable)| on_disk & !portable)
+    }
+}
+
+/// What is sent as the [modification time](super::scan::dates) of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SentDate {
+    /// The time on disk, if something else has changed.
+    OnDisk,
+    /// The time on disk, which is the only change.
+    Changed,
+    /// This stored time, because only the mode has changed.
+    Stored(FileTime),
 }
 
 #[derive(Debug)]
@@ -37,8 +57,7 @@ pub(crate) struct ScannedFile {
     pub(crate) mode: Option<u32>,
     /// The modification time, in Unix seconds.
     pub(crate) modified: i64,
-    /// Whether the only change is that the file's modification time was set back.
-    pub(crate) is_backdated: bool,
+    pub(crate) sent_date: SentDate,
     /// A hash of the file's size, times and inode. `None` if the file was written too recently for that to be reliable.
     pub(crate) stamp: Option<u64>,
     pub(crate) is_busy: bool,
@@ -58,6 +77,7 @@ pub(crate) struct DirectoryOnDisk {
     pub(crate) path: TreePath,
     pub(crate) identity: Option<u64>,
     pub(crate) mode: Option<u32>,
+    pub(crate) portable_mode: Option<u32>,
     /// The matching directory in the inventory, if there is one.
     pub(crate) key: Option<DirectoryKey>,
     /// The names to which the scan of this directory was restricted. `None` if it covered all names.
@@ -89,6 +109,7 @@ impl DirectoryOnDisk {
         let is_same = |(file, note): (&ScannedFile, &FileNote)| {
             let is_proven = !note.is_hidden && note.digest.is_some() && note.stamp.is_some();
             is_proven
+                && note.date == Some(file.modified)
                 && (file.kind, file.size, file.mode, file.stamp) == (note.kind, note.size, note.disk_mode, note.stamp)
         };
         self.files.keys().eq(noted.keys()) && self.files.values().zip(noted.values().map(Box::as_ref)).all(is_same)
@@ -192,7 +213,7 @@ impl FolderScan {
     }
 }
 
-/// The entries that are excluded only by patterns that the folder no longer has. They are not sent until the user
+/// The entries that are excluded only by patterns that the folder does not have. They are not sent until the user
 /// consents.
 #[derive(Clone, Debug)]
 pub struct WithheldEntries {

@@ -19,7 +19,7 @@ use super::{
     context::RoundContext,
     inventory::{InventoryChange, MIN_REUSED_BYTES},
     order::OrderKind,
-    scan::dates::apply_corrected_dates,
+    scan::dates::apply_new_dates,
 };
 use crate::sync::{Result, intake::SMALL_BYTES};
 
@@ -118,7 +118,7 @@ pub(crate) async fn plan_steps(round: &mut RoundContext<'_>, defers: bool) -> io
     });
     let wanted = plan.await;
     let resent = std::mem::take(&mut round.locked().findings.resent);
-    apply_corrected_dates(round, resent).await?;
+    apply_new_dates(round, resent).await?;
     round.search_time = round.search_time.max(began.elapsed());
     wanted.map(|(files, deferred)| ReceivePlan { files, deferred })
 }

@@ -14,7 +14,7 @@ use p2p_node_content::{
     ingest::{FedFile, FileFeed, SentCopies, capture_database, is_database, scratch},
     scanner::{check_git_file, may_be_database},
 };
-use p2p_node_platform::{Dir, FileKind};
+use p2p_node_platform::{Dir, FileKind, FileTime};
 use p2p_node_util::lock;
 use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::{
@@ -32,9 +32,11 @@ use super::{
         entry::{DiskEntry, EntryDigest, locate_member},
         repository::{self, StoredObjects},
     },
-    listing::{FolderScan, ReadEntry},
+    listing::{FolderScan, ReadEntry, SentDate},
 };
 use crate::sync::{Result, changes::ChangeInbox, view::WorkerView};
+
+const OWNER: u32 = 0o700;
 
 /// Where an entry is read from.
 #[derive(Clone, Copy, Debug)]
@@ -55,16 +57,22 @@ pub(crate) struct EntryToRead {
     /// scan missed raises its own file system event. And if the file turns out to be a database, `capture_database`
     /// looks for its logs regardless of this flag.
     may_have_companions: bool,
+    /// The time to store instead of the one on disk.
+    stored_date: Option<FileTime>,
 }
 
 impl EntryToRead {
     fn new(place: ReadPlace, name: String, may_have_companions: bool) -> Self {
-        Self { place, name, objects: StoredObjects::new(), may_have_companions }
+        Self { place, name, objects: StoredObjects::new(), may_have_companions, stored_date: None }
     }
 
     pub(crate) fn scanned(scan: &FolderScan, (index, name): &(usize, String)) -> Self {
-        let may_have_companions = scan.directories[*index].files[name].has_companions;
-        Self::new(ReadPlace::Scanned(*index), name.clone(), may_have_companions)
+        let file = &scan.directories[*index].files[name];
+        let stored_date = match file.sent_date {
+            SentDate::Stored(date) => Some(date),
+            SentDate::OnDisk | SentDate::Changed => None,
+        };
+        Self { stored_date, ..Self::new(ReadPlace::Scanned(*index), name.clone(), file.has_companions) }
     }
 
     pub(crate) fn displaced(slot: u64) -> Self {
@@ -96,6 +104,8 @@ pub(crate) struct EntryInReading {
     directory: Arc<Dir>,
     entry: DiskEntry,
     stamp: Option<u64>,
+    /// The entry's [portable mode](FolderDisk::portable_mode), once its own file or directory has been opened.
+    mode: Option<u32>,
     /// Consistent copies of a database's files, keyed by suffix.
     captured: HashMap<String, File>,
     /// The hash that the captured database would have after a checkpoint.
@@ -158,7 +168,14 @@ impl FileFeed for EntryFeed {
             Err(why) => return self.done.push((job, Err(io::Error::other(why)))),
         };
         let status = &reading.entry.members[reading.members.len()].1;
-        let metadata = FileMetadata { mode: self.disk.mode(status), mtime: Some(status.modified) };
+        let mut metadata = FileMetadata { mode: self.disk.mode(status), mtime: Some(status.modified) };
+        if reading.members.is_empty() {
+            metadata.mtime = job.stored_date.or(metadata.mtime);
+        }
+        // A database's logs have its rows, so they are as private as the database.
+        if reading.entry.kind == StateKind::File {
+            metadata.mode = metadata.mode.zip(reading.mode).map(|(own, of_entry)| own & (of_entry | OWNER));
+        }
         let wrapped = match inline {
             Some(bytes) => metadata.inline(bytes, &self.profile),
             None => FileAnnotation { metadata, ..FileAnnotation::default() }.wrap(plain, &self.profile),
@@ -206,7 +223,15 @@ impl EntryFeed {
         let mut stamp = entry.settled_stamp(&self.disk);
         let mut must_stay = entry.kind == StateKind::Repository;
         let mut captured = HashMap::new();
-        if may_be_database(entry.status()) && is_database(&directory.open_file(&job.name)?, entry.status()) {
+        let mut mode = None;
+        if entry.kind == StateKind::Repository {
+            mode = self.disk.portable_mode(&directory.open_directory(&job.name)?, entry.status());
+        }
+        if may_be_database(entry.status())
+            && let database = directory.open_file(&job.name)?
+            && is_database(&database, entry.status())
+        {
+            mode = self.disk.portable_mode(&database, entry.status());
             entry.members.clear();
             for file in capture_database(&directory, &job.name, &self.scratch)? {
                 let ending = file.name[job.name.len()..].to_owned();
@@ -220,7 +245,7 @@ impl EntryFeed {
             (Some(database), Some(log)) if entry.has_only_log() => checkpoint::hash_checkpointed(database, log)?,
             _ => None,
         };
-        Ok(EntryInReading { directory, entry, stamp, captured, checkpointed, must_stay, members: Vec::new() })
+        Ok(EntryInReading { directory, entry, stamp, mode, captured, checkpointed, must_stay, members: Vec::new() })
     }
 
     /// Opens the next member that must be read. Directories, symbolic links and already stored objects that precede it
@@ -251,6 +276,9 @@ impl EntryFeed {
                 let captured = reading.captured.remove(path);
                 let is_plain = captured.is_none() && path.is_empty();
                 let file = captured.map_or_else(|| directory.open_file(name), Ok)?;
+                if is_plain {
+                    reading.mode = self.disk.portable_mode(&file, status);
+                }
                 if is_plain && let ReadPlace::Scanned(index) = job.place {
                     self.inbox.writers.note(&file, || child_path(&self.directories[index].0, &job.name));
                 }
@@ -294,7 +322,8 @@ impl EntryFeed {
         };
         let id = group_id(files().map(|(path, read)| (path, read.id)));
         Ok(ReadEntry {
-            content: EntryContent { kind: entry.kind, id, size, mode: self.disk.mode(entry.status()), node, logs },
+            content: EntryContent { kind: entry.kind, id, size, mode: reading.mode, node, logs },
+            disk_mode: self.disk.mode(entry.status()),
             digest,
             id_as_cut: group_id(files().map(|(path, read)| (path, read.id_as_cut))),
             stamp: reading.stamp,
@@ -305,17 +334,18 @@ impl EntryFeed {
     /// Builds the directory nodes of a repository, innermost first, and returns the link to its root.
     fn link_repository(&self, reading: &EntryInReading, made: &mut Vec<Chunk>) -> io::Result<ChildLink> {
         let mut open = HashMap::<&str, DirectoryEditor>::new();
-        let mut close = |directory: Option<DirectoryEditor>, status| {
+        let mut close = |directory: Option<DirectoryEditor>, mode| {
             let mut directory = directory.unwrap_or_default();
-            directory.metadata.mode = self.disk.mode(status);
+            directory.metadata.mode = mode;
             directory.finish(&self.profile, &mut |chunk| made.push(chunk)).map_err(io::Error::other)
         };
         for ((path, status), read) in reading.entry.members.iter().zip(&reading.members).skip(1).rev() {
-            let link = read.map_or_else(|| close(open.remove(&**path), status), |read| Ok(read.node))?;
+            let link =
+                read.map_or_else(|| close(open.remove(&**path), self.disk.mode(status)), |read| Ok(read.node))?;
             let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
             open.entry(above).or_default().set(name, Some(link)).map_err(io::Error::other)?;
         }
-        close(open.remove(""), reading.entry.status())
+        close(open.remove(""), reading.mode)
     }
 }
 

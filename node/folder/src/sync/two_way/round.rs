@@ -78,7 +78,8 @@ pub(crate) async fn run(round: &mut RoundContext<'_>) -> Result<TwoWayOutcome> {
     let mut has_unfetched = false;
     if can_receive(round).await? {
         let seen = round.locked().inventory.seen.clone();
-        let old_places = choose_new_places(round).await?;
+        let mut old_places = choose_new_places(round).await?;
+        old_places.append(&mut round.worker.direction.left_places);
         has_unfetched = receive(round).await?;
         has_received = round.locked().inventory.seen != seen;
         leave_old_places(round, &old_places).await?;

@@ -1,5 +1,6 @@
 //! The first phase of a round: finds the local changes.
 
+pub(crate) mod choice;
 pub(crate) mod compare;
 pub(crate) mod dates;
 pub(crate) mod displaced;
@@ -16,8 +17,9 @@ use p2p_node_vfs::folder_base;
 use tokio::time::Instant;
 
 use self::{
+    choice::follow_local_moves,
     compare::find_changed_files,
-    dates::find_corrected_dates,
+    dates::find_new_dates,
     displaced::{examine_displaced, has_changed_silently},
     found::FoundChanges,
     patterns::{end_idle_patterns, update_patterns},
@@ -48,7 +50,13 @@ pub(crate) async fn find_all_changes(round: &mut RoundContext<'_>) -> Result<Fou
 pub(crate) async fn find_changes(round: &mut RoundContext<'_>) -> Result<FoundChanges> {
     update_patterns(round).await?;
     let began = Instant::now();
-    let mut found = FoundChanges { scan: list_changed(round).await?, ..FoundChanges::default() };
+    let mut scan = list_changed(round).await?;
+    // A batch round deletes nothing.
+    while round.order.batch.is_none() && !scan.directories.is_empty() && follow_local_moves(round).await? {
+        round.locked().must_scan = true;
+        scan = list_changed(round).await?;
+    }
+    let mut found = FoundChanges { scan, ..FoundChanges::default() };
     if let Some(batch) = &round.order.batch {
         found.waiting = batch.later_files;
         found.has_more = batch.later_files > 0;
@@ -83,7 +91,7 @@ pub(crate) async fn find_changes(round: &mut RoundContext<'_>) -> Result<FoundCh
         folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
         Ok(found)
     });
-    let found = find_corrected_dates(round, compared.await?).await?;
+    let found = find_new_dates(round, compared.await?).await?;
     round.search_time = round.search_time.max(began.elapsed());
     let found = settle_side_effects(round, found).await?;
     tracing::debug!(directories = found.scan.directories.len(), changed = found.changed.len(), "scanned");

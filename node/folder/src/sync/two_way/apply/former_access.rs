@@ -6,10 +6,13 @@
 
 use std::{fs::File, io};
 
-use p2p_node_platform::{self as platform, AccessRules, Dir, ExtendedAttributes, FileHandle as _, FileKind};
+use p2p_node_platform::{
+    self as platform, AccessRules, Dir, ExtendedAttributes, FileHandle as _, FileKind,
+    acl::{ACCESS_ACL, entries_beyond_mode, without_owning_group},
+};
 
 use crate::sync::two_way::{
-    disk::metadata::{ACCESS_ACL, entries_beyond_mode, without_owning_group},
+    disk::FolderDisk,
     inventory::FileNote,
     plan::modes::{GROUP, GROUP_AND_OTHERS, withheld_bits},
 };
@@ -28,12 +31,21 @@ pub(crate) struct FormerAccess {
     owner: (u32, u32),
     attributes: ExtendedAttributes,
     withheld: u32,
+    /// The file's mode, if the incoming one is merely its [portable](FolderDisk::portable_mode) form.
+    kept_mode: Option<u32>,
     rules: AccessRules,
 }
 
 impl FormerAccess {
-    /// Reads the access rules of the entry `name`, which `note` describes. Returns `None` if it is not a regular file.
-    pub(crate) fn of(directory: &Dir, name: &str, note: &FileNote) -> io::Result<Option<Self>> {
+    /// Reads the access rules of the entry `name`, which `note` describes, and which `new` replaces. Returns `None` if
+    /// it is not a regular file.
+    pub(crate) fn of(
+        disk: &FolderDisk,
+        directory: &Dir,
+        name: &str,
+        note: &FileNote,
+        new: &FileNote,
+    ) -> io::Result<Option<Self>> {
         let status = directory.status_of(name)?;
         if status.kind != FileKind::File {
             return Ok(None);
@@ -42,15 +54,17 @@ impl FormerAccess {
         // Some FUSE drivers fail to list attributes, and have no ACLs either.
         let mut attributes = file.extended_attributes().unwrap_or_default();
         attributes.retain(|name, _| !NOT_KEPT.iter().any(|prefix| name.starts_with(prefix)));
+        let portable = disk.portable_mode(&file, &status);
         Ok(Some(Self {
             owner: status.owner,
             attributes,
             withheld: withheld_bits(note),
+            kept_mode: disk.mode(&status).filter(|own| new.mode != Some(*own) && new.mode == portable),
             rules: AccessRules::of(&file)?,
         }))
     }
 
-    /// Applies the rules to the entry `name`, if it is a regular file. It keeps its mode, or gets a narrower one.
+    /// Applies the rules to the entry `name`, if it is a regular file. Nobody gains access by that.
     pub(crate) fn apply(&self, directory: &Dir, name: &str) -> io::Result<()> {
         let status = directory.status_of(name)?;
         if status.kind != FileKind::File {
@@ -60,7 +74,7 @@ impl FormerAccess {
         if !platform::HAS_MODES {
             return self.rules.apply(&file);
         }
-        let mut mode = status.mode & !self.withheld;
+        let mut mode = self.kept_mode.unwrap_or(status.mode) & !self.withheld;
         let owner = (if platform::is_superuser() { self.owner.0 } else { status.owner.0 }, self.owner.1);
         if owner != status.owner {
             let _checked_below = file.set_owner(owner);

@@ -63,9 +63,9 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
     let displaced = displaced_name(swap.slot);
     let before = status_in(private, &staged)?;
     let (directory, old) = folder.check_replaceable(swap.directory, name, cursor)?;
-    let former = match folder.inventory.file(swap.directory, name) {
-        Some(note) if swap.new.is_some() && (folder.disk.abilities.keeps_modes || !platform::HAS_MODES) => {
-            FormerAccess::of(&directory, name, note)?
+    let former = match folder.inventory.file(swap.directory, name).zip(swap.new.as_ref()) {
+        Some((note, new)) if folder.disk.abilities.keeps_modes || !platform::HAS_MODES => {
+            FormerAccess::of(&folder.disk, &directory, name, note, new)?
         }
         _ => None,
     };
@@ -105,7 +105,7 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
         placed.members.len() == 1 && swap.logs.is_empty() && placed.status().has_same_content(&before)
     });
     let stamp = placed.and_then(|placed| placed.settled_stamp(&folder.disk));
-    Ok(Some(FileNote { stamp, disk_mode: folder.disk.mode(&before), earliest_date: Some(before.modified.0), ..new }))
+    Ok(Some(FileNote { stamp, disk_mode: folder.disk.mode(&before), date: Some(before.modified.0), ..new }))
 }
 
 /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.

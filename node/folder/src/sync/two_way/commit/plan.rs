@@ -24,7 +24,7 @@ use crate::sync::{
             DirectoryKey, DirectoryNote, DisplacedFile, FileNote, Inventory, InventoryChange, RepositoryBase, TOP,
             dots_of, dots_of_entries,
         },
-        listing::{DirectoryOnDisk, FolderScan, ReadEntry},
+        listing::{DirectoryOnDisk, FolderScan, ReadEntry, SentDate},
     },
 };
 
@@ -147,7 +147,9 @@ impl<'a> CommitPlan<'a> {
             if old.parent != parent || old.name != name {
                 self.write.move_directory(head, above, &name);
             }
-            if let Some(mode) = scanned.mode.filter(|mode| old.disk_mode.is_some_and(|old| old != *mode)) {
+            if let Some(mode) = scanned.portable_mode
+                && old.disk_mode.is_some_and(|old| Some(old) != scanned.mode)
+            {
                 self.write.set_mode(head, mode);
             }
         }
@@ -156,7 +158,7 @@ impl<'a> CommitPlan<'a> {
                 self.layout.number_of(above).and_then(|above| self.layout.directories[above].children.get(&name));
             heads = match there.map(|number| &self.layout.directories[*number]) {
                 Some(there) if there.heads().all(|head| known.insert(head.id)) => there.heads().cloned().collect(),
-                _ => vec![self.write.add_directory(above, &name, scanned.mode)],
+                _ => vec![self.write.add_directory(above, &name, scanned.portable_mode)],
             };
         }
         DirectoryNote {
@@ -196,12 +198,9 @@ impl<'a> CommitPlan<'a> {
             // A dot may belong to only one file on a disk, or deleting either file would delete both.
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
-            let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && !scanned.files[disk_name].is_backdated;
-            let modified = scanned.files[disk_name].modified;
-            note.earliest_date = match old.filter(has_bytes) {
-                Some(old) => old.earliest_date.map(|earliest| earliest.min(modified)),
-                None => Some(modified),
-            };
+            let file = &scanned.files[disk_name];
+            let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && file.sent_date != SentDate::Changed;
+            note.date = Some(file.modified);
             let stored = match there.get(&*name) {
                 Some(there) if equal.is_some() => there.content(),
                 _ => &read.content,
@@ -220,9 +219,10 @@ impl<'a> CommitPlan<'a> {
             } else if !self.keeps_metadata
                 && let Some(stored) = origin.and_then(|(name, note)| note.stored_entry(name, self.layout))
             {
-                // Reuse the stored root, which has the mode and the exact time that this disk cannot store. Clear the
-                // stamp and the date, so that the next scan checks whether the user has set the time back.
-                note = FileNote { id: stored.content.id, stamp: None, earliest_date: None, ..note };
+                // Reuse the stored root, which has the mode and the exact time that this disk cannot store. Without a
+                // stamp, the next scan checks whether the user has also changed the time.
+                let date = origin.and_then(|(_, note)| note.date);
+                note = FileNote { id: stored.content.id, stamp: None, date, ..note };
                 note.dots = self.write_file(id, &name, &stored.content, &note);
             } else if let Some(old) = beneath
                 && read.is_stored
@@ -319,8 +319,10 @@ impl<'a> CommitPlan<'a> {
 /// Returns the inventory's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk
 /// has not changed.
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
-    let EntryContent { kind, id, mode: disk_mode, .. } = read.content;
-    let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);
+    let EntryContent { kind, id, .. } = read.content;
+    let disk_mode = read.disk_mode;
+    let kept_mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode);
+    let mode = kept_mode.map(|mode| mode & !read.local_bits()).or(read.content.mode);
     let id = match old {
         Some(old) if kind == StateKind::Repository && old.digest.is_some_and(|noted| noted != read.digest) => {
             changed_id(&old.id, id, &read.digest)

@@ -7,43 +7,18 @@
 
 use std::io;
 
-use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
+use p2p_node_platform::{
+    self as platform, Dir, FileHandle, FileKind, FileStatus,
+    acl::{self, ACCESS_ACL},
+};
 
 use super::FolderDisk;
 
-pub(crate) const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const SET_GROUP_ID: u32 = 0o2000;
-/// The tags of the ACL entries that correspond to permission bits (`linux/posix_acl.h`).
-const ACL_OWNER: u8 = 0x01;
-const ACL_NAMED_USER: u8 = 0x02;
-const ACL_GROUP: u8 = 0x04;
-const ACL_NAMED_GROUP: u8 = 0x08;
-const ACL_MASK: u8 = 0x10;
-const ACL_OTHER: u8 = 0x20;
 
 /// The group that a file appears to have in a user namespace that does not map its own (user_namespaces(7)).
 const UNMAPPED_GROUP: u32 = 65534;
-
-/// Returns the entries of an ACL. A version of 4 bytes precedes them. Each has a tag (2 bytes), permissions (2) and an
-/// id (4), all little-endian.
-fn acl_entries(acl: &[u8]) -> &[[u8; 8]] {
-    acl.get(4..).unwrap_or_default().as_chunks().0
-}
-
-/// Returns the entries of an ACL that are independent of the file's mode.
-pub(crate) fn entries_beyond_mode(acl: &[u8]) -> impl Iterator<Item = &[u8; 8]> {
-    acl_entries(acl).iter().filter(|entry| matches!(entry[0], ACL_NAMED_USER | ACL_GROUP | ACL_NAMED_GROUP))
-}
-
-/// Returns an ACL in which the owning group has no permissions.
-pub(crate) fn without_owning_group(mut acl: Vec<u8>) -> Vec<u8> {
-    let entries = acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0;
-    for entry in entries.iter_mut().filter(|entry| entry[0] == ACL_GROUP) {
-        entry[2] = 0;
-    }
-    acl
-}
 
 /// The group and the default ACL that new entries inherit from a directory.
 #[derive(Clone, Default, Debug)]
@@ -62,8 +37,7 @@ impl Inheritance {
     /// Returns whether the default ACL names a user or group that this process's user namespace does not map. Only the
     /// system can then apply it.
     fn has_unmapped_ids(&self) -> bool {
-        let is_unmapped = |entry: &[u8; 8]| entry[0] != ACL_GROUP && entry[4..] == [0xff; 4];
-        self.default_acl.as_deref().is_some_and(|acl| entries_beyond_mode(acl).any(is_unmapped))
+        self.default_acl.as_deref().is_some_and(acl::has_unmapped_ids)
     }
 
     /// Returns whether an entry with this `status` that was made elsewhere has all that it would inherit here. Only a
@@ -75,13 +49,7 @@ impl Inheritance {
 
     /// Returns the widest mode that the default ACL allows a new entry to have.
     pub(crate) fn widest_mode(&self) -> u32 {
-        let Some(acl) = &self.default_acl else { return 0o777 };
-        let entries = acl_entries(acl);
-        let bits = |tag: u8| entries.iter().find(|entry| entry[0] == tag).map(|entry| u32::from(entry[2]));
-        let owner = bits(ACL_OWNER).unwrap_or(0);
-        let group = bits(ACL_MASK).or(bits(ACL_GROUP)).unwrap_or(0);
-        let other = bits(ACL_OTHER).unwrap_or(0);
-        (owner << 6) | (group << 3) | other
+        self.default_acl.as_deref().map_or(0o777, acl::widest_mode)
     }
 }
 
@@ -98,6 +66,25 @@ pub(crate) fn chmod_clears_set_group_id(status: &FileStatus) -> bool {
 }
 
 impl FolderDisk {
+    /// Returns the [mode](Self::mode) with which an entry is sent. Its ACL and its group stay on this machine.
+    pub(crate) fn portable_mode(&self, entry: &impl FileHandle, status: &FileStatus) -> Option<u32> {
+        self.mode(status).map(|mode| mode & acl::portable_mode(Some(entry), status, self.top_group))
+    }
+
+    /// Applies a new mode from a peer to an existing entry. A mode that only says what the entry's ACL or group already
+    /// does is not set, because that would shut out the users whom they admit.
+    pub(crate) fn update_mode(
+        &self,
+        entry: &impl FileHandle,
+        mode: Option<u32>,
+        inheritance: &Inheritance,
+    ) -> io::Result<()> {
+        if self.portable_mode(entry, &entry.status()?) == mode {
+            return Ok(());
+        }
+        self.set_mode(entry, mode, inheritance)
+    }
+
     /// Applies the nine permission bits that a peer has sent, as far as the disk and the default ACL of the entry's
     /// directory allow it. The owner always keeps the permissions that syncing needs.
     pub(crate) fn set_mode(

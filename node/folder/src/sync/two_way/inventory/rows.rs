@@ -80,10 +80,10 @@ fn decode_file(value: &[u8]) -> io::Result<FileNote> {
     if rest.is_empty() {
         return Ok(note);
     }
-    let (earliest_date, rest) = postcard::take_from_bytes(rest).map_err(|_| damaged())?;
+    let (date, rest) = postcard::take_from_bytes(rest).map_err(|_| damaged())?;
     // Those of release 0.5 end after the date.
     let base = if rest.is_empty() { None } else { decode(rest)? };
-    Ok(FileNote { earliest_date, base, ..note })
+    Ok(FileNote { date, base, ..note })
 }
 
 fn head_of(file: &InventoryFile) -> io::Result<InventoryHead> {
@@ -107,7 +107,7 @@ impl InventoryStorage {
         if let Some(new) = new.and_then(index_key) {
             self.unsaved.insert(new, Some(Vec::new()));
         }
-        let row = new.map(|note| (note, note.earliest_date, &note.base));
+        let row = new.map(|note| (note, note.date, &note.base));
         self.set_row([&[FILE], place.as_slice()].concat(), row.as_ref());
         self.unsaved_directories.insert(key);
     }

@@ -101,7 +101,7 @@ fn a_date_is_saved_after_the_note() -> io::Result<()> {
     let private = PrivateDirectory::with(&old_log());
     let mut inventory = private.load()?;
     let undated = inventory.file(1, "f").expect("it is recorded").clone();
-    let dated = FileNote { earliest_date: Some(-5), ..undated.clone() };
+    let dated = FileNote { date: Some(-5), ..undated.clone() };
     inventory.change(InventoryChange::File(1, "f".to_owned(), Some(dated.clone())));
     inventory.close()?;
     let (key, row) = private.file().rows(b"")?.remove(1);

@@ -1,21 +1,21 @@
-//! Handles changes to the set of paths that this machine syncs (the *chosen* paths of `--only`). They change when the
-//! user sets new options, or when another machine moves a chosen directory.
+//! Makes the paths that this machine syncs (the *chosen* paths of `--only`) follow a directory that another machine has
+//! moved.
 
 use std::io;
 
 use p2p_node_platform::FileHandle as _;
-use p2p_node_util::{io_reason::SkipCause, plain_text::composed};
+use p2p_node_util::io_reason::SkipCause;
 use p2p_node_vfs::tree::{TreePath, composed_path};
 use p2p_protocol::two_way::StateLayout;
 
 use crate::sync::{
     Result,
-    changes::ChangedPaths,
     two_way::{
         context::RoundContext,
         disk::status_in,
         folder::OpenFolder,
-        inventory::{DirectoryKey, TOP},
+        inventory::DirectoryKey,
+        scan::choice::{choose, visible_directory},
     },
 };
 
@@ -55,28 +55,6 @@ pub(crate) async fn leave_old_places(round: &mut RoundContext<'_>, old_places: &
     only.retain(|path| !old_places.contains(path) || visible_directory(&round.locked(), path).is_some());
     // An empty `--only` list would select everything.
     if only.is_empty() { Ok(()) } else { choose(round, only).await }
-}
-
-async fn choose(round: &mut RoundContext<'_>, only: Vec<TreePath>) -> Result<()> {
-    {
-        let folder = &mut *round.locked();
-        if folder.filter.only() == only {
-            return Ok(());
-        }
-        folder.filter.set_two_way(&only);
-        folder.settings.now.options.only.clone_from(&only);
-        folder.findings.revisit = ChangedPaths::everything();
-    }
-    round.worker.record.options.only = only;
-    round.worker.save().await
-}
-
-fn visible_directory(folder: &OpenFolder, path: &[String]) -> Option<DirectoryKey> {
-    let child = |above: DirectoryKey, name: &String| {
-        let mut children = folder.inventory.directory(above).children.iter();
-        children.find(|(disk_name, _)| composed(disk_name) == *name).map(|(_, key)| *key)
-    };
-    path.iter().try_fold(TOP, child).filter(|key| !folder.inventory.directory(*key).note.is_hidden)
 }
 
 fn moved_choices(folder: &OpenFolder, layout: &StateLayout) -> Vec<MovedChoice> {

@@ -97,17 +97,18 @@ fn is_in_place(folder: &OpenFolder, key: DirectoryKey, layout: &StateLayout) -> 
 /// Returns whether a directory of the state should exist on this disk. A directory without a dot of its own is
 /// needed only if something inside it is.
 fn wants(folder: &OpenFolder, layout: &StateLayout, number: usize, above: &[String]) -> bool {
+    let is_left_out = |above: &[String], name: &str, is_directory: bool| {
+        folder.filter.excludes(above, name, is_directory) && !folder.filter.may_arrive(above, name, is_directory)
+    };
     let mut open = vec![(number, above.to_vec())];
     while let Some((number, above)) = open.pop() {
         let shown = &layout.directories[number];
-        if folder.filter.excludes(&above, &shown.name, true) {
+        if is_left_out(&above, &shown.name, true) {
             continue;
         }
         let path = child_path(&above, &shown.name);
         let mut names = shown.parts.iter().flat_map(|part| part.names());
-        if shown.heads().any(|head| !head.dots.is_empty())
-            || names.any(|name| !folder.filter.excludes(&path, &name, false))
-        {
+        if shown.heads().any(|head| !head.dots.is_empty()) || names.any(|name| !is_left_out(&path, &name, false)) {
             return true;
         }
         open.extend(shown.children.values().map(|child| (*child, path.clone())));
@@ -164,7 +165,7 @@ fn place_directory(
         let directory = folder.open(key)?;
         if old.heads.iter().filter_map(|head| head.mode).max().map(|(_, mode)| mode) != shown.mode() {
             let inheritance = Inheritance::of(&folder.open(above)?)?;
-            folder.disk.set_mode(&directory, shown.mode(), &inheritance)?;
+            folder.disk.update_mode(&directory, shown.mode(), &inheritance)?;
             note.disk_mode = folder.disk.mode(&directory.status()?);
         }
         folder.inventory.change(InventoryChange::Directory(key, Some(note)));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use p2p_node_platform::{self as platform, FileHandle};
+use p2p_node_platform::{self as platform, FileHandle, FileStatus};
 use p2p_node_util::wording::and_more;
 
 use crate::sync::two_way::{
@@ -41,7 +41,13 @@ pub(crate) fn refused_modes(folder: &OpenFolder, key: DirectoryKey, own_mode: Op
     let Ok(directory) = folder.open(key) else { return names };
     names.retain(|name| {
         let status = if name.is_empty() { directory.status() } else { directory.status_of(name) };
-        status.is_ok_and(|status| status.owner.0 != platform::current_user())
+        let is_only_acl_or_group = |status: &FileStatus| match folder.inventory.file(key, name) {
+            Some(note) => {
+                directory.open_file(name).is_ok_and(|file| folder.disk.portable_mode(&file, status) == note.mode)
+            }
+            None => folder.disk.portable_mode(&directory, status) == own_mode,
+        };
+        status.is_ok_and(|status| status.owner.0 != platform::current_user() && !is_only_acl_or_group(&status))
     });
     names
 }

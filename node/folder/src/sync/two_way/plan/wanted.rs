@@ -159,7 +159,9 @@ fn compare(
         let is_repository = file.content().kind == StateKind::Repository;
         let has_no_head =
             is_repository && folder.filter.excludes_repository(&crate::sync::two_way::disk::child_path(&path, name));
-        !has_no_head && !scraps.contains(name) && !folder.filter.leaves_out(&path, name, is_repository, &status_of)
+        let is_left_out = folder.filter.leaves_out(&path, name, is_repository, &status_of)
+            && !folder.filter.may_arrive(&path, name, is_repository);
+        !has_no_head && !scraps.contains(name) && !is_left_out
     });
     let noted = folder.inventory.files(directory);
     let mut names_of_dots = None;
@@ -204,13 +206,11 @@ fn update_note(folder: &mut OpenFolder, directory: DirectoryKey, disk_name: &str
     folder.check_unchanged(&above, disk_name, Some(old))?;
     if new.mode != old.mode && new.kind != StateKind::Link {
         let file = above.open_file(disk_name)?;
-        folder.disk.set_mode(&file, new.mode.map(|mode| mode & !withheld_bits(old)), &Inheritance::of(&above)?)?;
+        folder.disk.update_mode(&file, new.mode.map(|mode| mode & !withheld_bits(old)), &Inheritance::of(&above)?)?;
         note.disk_mode = folder.disk.mode(&file.status()?);
     }
     if note.dots != old.dots && note.kind == StateKind::File && folder.disk.abilities.keeps_times {
-        let has_new_mode = new.mode != old.mode;
-        let resent = ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node, has_new_mode };
-        folder.findings.resent.push(resent);
+        folder.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node });
     }
     folder.inventory.change(InventoryChange::File(directory, disk_name.to_owned(), Some(note)));
     Ok(())

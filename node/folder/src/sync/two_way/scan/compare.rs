@@ -35,27 +35,40 @@ pub(crate) fn find_changed_files(
         for (name, file) in &scanned.files {
             let path = || child_path(&scanned.path, name);
             let is_distrusted = !closed.is_empty() && closed.contains(&path()) && writers.may_reread(path(), file.size);
-            let (Some(key), Some(digest)) = (scanned.key, digest_if_unchanged(folder, scanned, name, is_distrusted))
+            let note = scanned.key.and_then(|key| folder.inventory.file(key, name));
+            let as_touched = |digest| {
+                let note = note.filter(|note| note.kind == StateKind::File && !note.is_hidden)?;
+                let stored = folder.disk.abilities.keeps_times.then(|| note.stored_entry(name, layout))??;
+                Some(TouchedFile { index, name: name.clone(), digest, root: stored.content.node })
+            };
+            let (Some(key), Some(note), Some(digest)) =
+                (scanned.key, note, digest_if_unchanged(folder, scanned, name, is_distrusted))
             else {
+                let has_only_new_mode = |note: &FileNote| {
+                    !note.has_mode(file.mode) && (note.size, note.date) == (file.size, Some(file.modified))
+                };
+                if note.is_some_and(has_only_new_mode) {
+                    touched.extend(as_touched(None));
+                }
                 folder.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
                 changed.push((index, name.clone()));
                 continue;
             };
-            let note = &folder.inventory.files(key)[name];
-            let has_date = folder.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
-            if note.stamp != file.stamp
-                && has_date
-                && let Some(stored) = note.stored_entry(name, layout)
+            // An unchanged stamp proves that the time is unchanged too, whatever an earlier release has noted.
+            let has_stamp = file.stamp.is_some() && note.stamp == file.stamp;
+            let has_new_date = !has_stamp && note.date.is_some_and(|date| date != file.modified);
+            if let Some(file) = has_new_date.then(|| as_touched(Some(digest))).flatten() {
+                touched.push(file);
+            } else if (note.stamp, note.disk_mode, note.date) != (file.stamp, file.mode, Some(file.modified))
+                || note.is_hidden
             {
-                touched.push(TouchedFile { index, name: name.clone(), digest, root: stored.content.node });
-            } else if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
                 note_as_scanned(folder, key, name, file, digest);
             }
         }
     }
 }
 
-/// Updates a file's size, stamp, mode and digest in the inventory, and keeps its dots.
+/// Updates a file's size, stamp, mode, time and digest in the inventory, and keeps its dots.
 pub(crate) fn note_as_scanned(
     folder: &mut OpenFolder,
     key: DirectoryKey,
@@ -68,6 +81,7 @@ pub(crate) fn note_as_scanned(
         size: file.size,
         stamp: file.stamp,
         disk_mode: file.mode,
+        date: Some(file.modified),
         digest: Some(digest),
         is_hidden: false,
         ..old

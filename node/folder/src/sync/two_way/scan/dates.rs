@@ -1,17 +1,13 @@
-//! Syncs a file's modification time when the user sets it to an earlier date, as photo tools do. Any other change of
-//! the time alone does not trigger a sync.
+//! Syncs a change of a file's modification time alone, as a minor change.
 //!
-//! Times only ever move backwards, so machines cannot undo each other's changes, even if one of them ignores times. The
-//! stored time is read from the entry's root chunk.
-//!
-//! Because a later time is not synced, the disks may disagree, and a file that is sent again carries the time of its
-//! sender's disk. A difference from the stored time therefore does not prove a correction. The inventory keeps the
-//! earliest time with which each file has been synced, and only a time before that one is sent or applied.
+//! A disk's time may differ from the stored one although nobody has changed it: two machines had equal copies, or the
+//! disk rounds times. The inventory therefore has the time that each file had on this disk when it was last synced, and
+//! only a change of that time is sent. The stored time is read from the entry's root chunk.
 
 use std::io;
 
 use futures::{StreamExt as _, stream};
-use p2p_node_platform::{FileHandle as _, FileTime};
+use p2p_node_platform::FileTime;
 use p2p_node_util::lock;
 use p2p_protocol::dag::ChildLink;
 
@@ -21,14 +17,15 @@ use super::{
 };
 use crate::sync::two_way::{
     context::RoundContext,
-    disk::ROUNDING_SECONDS,
+    disk::{DiskAbilities, ROUNDING_SECONDS},
     folder::{OpenFolder, ResentFile},
-    inventory::{DirectoryKey, FileNote, InventoryChange},
+    inventory::{FileNote, InventoryChange},
+    listing::SentDate,
 };
 
-/// A time counts as set back if it is more than this many seconds before the earliest synced time. The margin is needed
-/// because times on FAT shift with the time zone.
-const MIN_CORRECTION_SECONDS: i64 = 86_400;
+/// Time zones differ by multiples of a quarter of an hour, and by at most 26 hours.
+const ZONE_STEP_SECONDS: u64 = 15 * 60;
+const MAX_ZONE_SECONDS: u64 = 26 * 3600;
 const CONCURRENT_ROOTS: usize = 32;
 
 /// Returns each of the `files` with its stored modification time, if it has one. Files whose root chunk is
@@ -46,12 +43,17 @@ async fn with_stored_dates<F>(
     reads.buffer_unordered(CONCURRENT_ROOTS).filter_map(std::future::ready).collect().await
 }
 
-/// Adds the touched files whose times were set back to the changes, and records the new stamps of the other touched
-/// files. A file that cannot be checked keeps its old stamp, so that the next scan tries again.
-pub(crate) async fn find_corrected_dates(
-    round: &RoundContext<'_>,
-    mut found: FoundChanges,
-) -> io::Result<FoundChanges> {
+/// Returns whether two times, in Unix seconds, may be the same one on a disk with these `abilities`.
+fn is_same_date(one: i64, other: i64, abilities: DiskAbilities) -> bool {
+    let padded = one.abs_diff(other).saturating_add(ROUNDING_SECONDS);
+    let is_zone_shift =
+        padded <= MAX_ZONE_SECONDS + 2 * ROUNDING_SECONDS && padded % ZONE_STEP_SECONDS <= 2 * ROUNDING_SECONDS;
+    one == other || abilities.has_fat_times && is_zone_shift
+}
+
+/// Adds the touched files that have new times to the changes, and decides with which time each touched file is sent. A
+/// file that cannot be checked keeps its old stamp, so that the next scan tries again.
+pub(crate) async fn find_new_dates(round: &RoundContext<'_>, mut found: FoundChanges) -> io::Result<FoundChanges> {
     if found.touched.is_empty() {
         return Ok(found);
     }
@@ -60,12 +62,17 @@ pub(crate) async fn find_corrected_dates(
         for (TouchedFile { index, name, digest, .. }, stored) in dated {
             let scanned = &mut found.scan.directories[index];
             let (Some(key), Some(file)) = (scanned.key, scanned.files.get_mut(&name)) else { continue };
-            let earliest = stored.map(|(stored, _)| note_date(folder, key, &name, stored));
-            if earliest.is_some_and(|earliest| earliest.saturating_sub(file.modified) > MIN_CORRECTION_SECONDS) {
-                file.is_backdated = true;
-                found.changed.push((index, name));
-            } else {
+            let Some(digest) = digest else {
+                file.sent_date = stored.map_or(SentDate::OnDisk, SentDate::Stored);
+                continue;
+            };
+            let synced = folder.inventory.file(key, &name).and_then(|note| note.date);
+            let mut known = synced.into_iter().chain(stored.map(|(seconds, _)| seconds));
+            if known.any(|date| is_same_date(date, file.modified, folder.disk.abilities)) {
                 note_as_scanned(folder, key, &name, file, digest);
+            } else {
+                file.sent_date = SentDate::Changed;
+                found.changed.push((index, name));
             }
         }
         found.changed.sort_unstable();
@@ -74,8 +81,8 @@ pub(crate) async fn find_corrected_dates(
     sorted.await
 }
 
-/// Gives the `files` their stored dates, where another machine has set those back.
-pub(crate) async fn apply_corrected_dates(round: &RoundContext<'_>, files: Vec<ResentFile>) -> io::Result<()> {
+/// Gives the `files` that another machine has sent again their stored times.
+pub(crate) async fn apply_new_dates(round: &RoundContext<'_>, files: Vec<ResentFile>) -> io::Result<()> {
     if files.is_empty() {
         return Ok(());
     }
@@ -84,8 +91,8 @@ pub(crate) async fn apply_corrected_dates(round: &RoundContext<'_>, files: Vec<R
         for (file, date) in dated {
             // Failing to set a time must not hold up the sync. It fails, for example, on a file that another user
             // owns.
-            if let Some(Err(error)) = date.map(|date| set_earlier_date(folder, &file, date)) {
-                tracing::debug!(%error, "cannot set the date of a file back");
+            if let Some(Err(error)) = date.map(|date| set_date(folder, &file, date)) {
+                tracing::debug!(%error, "cannot set the date of a file");
             }
         }
         Ok(())
@@ -93,26 +100,37 @@ pub(crate) async fn apply_corrected_dates(round: &RoundContext<'_>, files: Vec<R
     applied.await
 }
 
-/// Records that a file has been synced with `date`, and returns the earliest such date.
-fn note_date(folder: &mut OpenFolder, key: DirectoryKey, name: &str, date: i64) -> i64 {
-    let Some(old) = folder.inventory.file(key, name) else { return date };
-    if let Some(earliest) = old.earliest_date.filter(|earliest| *earliest <= date) {
-        return earliest;
-    }
-    let note = FileNote { earliest_date: Some(date), ..old.clone() };
-    folder.inventory.change(InventoryChange::File(key, name.to_owned(), Some(note)));
-    date
-}
-
-fn set_earlier_date(folder: &mut OpenFolder, resent: &ResentFile, date: FileTime) -> io::Result<()> {
-    let ResentFile { directory, disk_name, has_new_mode, .. } = resent;
+fn set_date(folder: &mut OpenFolder, resent: &ResentFile, date: FileTime) -> io::Result<()> {
+    let ResentFile { directory, disk_name, .. } = resent;
     let above = folder.open(*directory)?;
-    let on_disk = above.open_file(disk_name)?.status()?.modified.0;
-    let earliest = folder.inventory.file(*directory, disk_name).and_then(|note| note.earliest_date).unwrap_or(on_disk);
-    note_date(folder, *directory, disk_name, earliest.min(date.0));
-    if *has_new_mode || earliest.min(on_disk).saturating_sub(date.0) <= ROUNDING_SECONDS {
+    let on_disk = above.status_of(disk_name)?.modified.0;
+    let note = folder.inventory.file(*directory, disk_name).ok_or(io::ErrorKind::NotFound)?.clone();
+    // A time that the user has just changed here is the later change, and the next scan sends it.
+    let is_unsent = note.date.is_some_and(|synced| !is_same_date(synced, on_disk, folder.disk.abilities));
+    if is_unsent || on_disk == date.0 {
         return Ok(());
     }
-    folder.check_unchanged(&above, disk_name, folder.inventory.file(*directory, disk_name))?;
-    above.set_time_of(disk_name, date)
+    folder.check_unchanged(&above, disk_name, Some(&note))?;
+    above.set_time_of(disk_name, date)?;
+    let note = FileNote { date: Some(above.status_of(disk_name)?.modified.0), ..note };
+    folder.inventory.change(InventoryChange::File(*directory, disk_name.clone(), Some(note)));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::two_way::disk::probe;
+
+    #[test]
+    fn only_fat_ignores_a_shift_by_a_time_zone() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let usual = probe(&p2p_node_platform::Dir::open(directory.path())?)?;
+        let fat = DiskAbilities { has_fat_times: true, ..usual };
+        for (shift, is_same_on_fat) in [(1, true), (-3600, true), (20_701, true), (60, false), (2 * 86_400, false)] {
+            assert_eq!(is_same_date(0, shift, fat), is_same_on_fat, "{shift}");
+            assert!(!is_same_date(0, shift, usual), "{shift}");
+        }
+        Ok(())
+    }
 }

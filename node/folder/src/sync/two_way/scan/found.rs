@@ -12,8 +12,8 @@ pub(crate) struct FoundChanges {
     pub(crate) scan: FolderScan,
     /// The entries to read, each with the index of its directory.
     pub(crate) changed: Vec<(usize, String)>,
-    /// The files whose content matches the inventory but whose stamps have changed. They stay here until their times
-    /// have been checked.
+    /// The files of which only the time, or only the mode, seems to have changed. They stay here until their stored
+    /// times have been read.
     pub(crate) touched: Vec<TouchedFile>,
     /// The slots of the displaced files that have changed and must be read.
     pub(crate) changed_slots: Vec<u64>,
@@ -40,7 +40,8 @@ pub(crate) struct TouchedFile {
     /// The index of its directory in the scan.
     pub(crate) index: usize,
     pub(crate) name: String,
-    pub(crate) digest: EntryDigest,
+    /// The digest if the time has changed. `None` if the mode has.
+    pub(crate) digest: Option<EntryDigest>,
     /// The root chunk of the file's stored entry.
     pub(crate) root: ChildLink,
 }

@@ -45,7 +45,8 @@ pub(crate) fn unfinished_files(
         }
         let opened = folder.disk.open_path(&scanned.path, scanned.identity).and_then(|above| above.open_file(name));
         opened.is_ok_and(|file| {
-            copies.holds_back(&file, &path, &open_files) || has_shrunk && is_unfinished(&file, name, &open_files)
+            copies.holds_back(&file, &path, saved_size, &open_files)
+                || has_shrunk && is_unfinished(&file, name, &open_files)
         })
     };
     found.changed.iter().filter(is_half_written).cloned().collect()
@@ -111,7 +112,8 @@ pub(crate) fn keep_saved_content(
         let scanned = &mut found.scan.directories[*index];
         let Some(mut saved) = saved_content(scanned, name) else { return true };
         let Some(file) = scanned.files.get_mut(name) else { return true };
-        saved.content.mode = file.mode;
+        saved.content.mode = file.mode.map(|mode| mode & !saved.local_bits());
+        saved.disk_mode = file.mode;
         saved.stamp = file.stamp;
         file.read = Some(saved.into());
         false
@@ -134,7 +136,8 @@ fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<Re
     let content = note.stored_entry(disk_name, layout)?.content.clone();
     Some(ReadEntry {
         id_as_cut: content.id,
-        content: EntryContent { mode: note.disk_mode, ..content },
+        content: EntryContent { mode: note.disk_mode.map(|mode| mode & note.mode.unwrap_or(mode)), ..content },
+        disk_mode: note.disk_mode,
         digest: note.digest?,
         // Without a stamp, the next scan notices that the file on disk has different content.
         stamp: None,

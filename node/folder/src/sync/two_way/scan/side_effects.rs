@@ -20,7 +20,7 @@ use crate::sync::{
         },
         folder::OpenFolder,
         inventory::FileNote,
-        listing::DirectoryOnDisk,
+        listing::{DirectoryOnDisk, SentDate},
     },
 };
 
@@ -108,7 +108,7 @@ fn note_of_suspect<'a>(folder: &'a OpenFolder, scanned: &DirectoryOnDisk, name: 
     let file = &scanned.files[name];
     let note = folder.inventory.file(scanned.key?, name)?;
     let is_alike = note.kind == file.kind && note.size == file.size && note.digest.is_some();
-    let has_new_metadata = file.is_backdated || !note.has_mode(file.mode);
+    let has_new_metadata = file.sent_date == SentDate::Changed || !note.has_mode(file.mode);
     (had_log(note) || is_alike && (file.kind == StateKind::Repository || has_new_metadata)).then_some(note)
 }
 

@@ -23,7 +23,7 @@ use crate::sync::{
         disk::{check_length, child_path, entry::DiskEntry, is_leftover, remove_all},
         folder::OpenFolder,
         inventory::{DirectoryKey, Inventory, TOP},
-        listing::{DirectoryOnDisk, FolderScan, ScannedFile},
+        listing::{DirectoryOnDisk, FolderScan, ScannedFile, SentDate},
     },
 };
 
@@ -73,7 +73,9 @@ pub(crate) fn walk(folder: &mut OpenFolder, scope: &ScanScope) -> io::Result<Fol
         lock(&folder.save_watch).step();
         let mut scanned = DirectoryOnDisk { parent, path, ..DirectoryOnDisk::default() };
         let listed = folder.disk.open_path(&scanned.path, None).and_then(|directory| {
-            scanned.mode = folder.disk.mode(&directory.status()?);
+            let status = directory.status()?;
+            scanned.mode = folder.disk.mode(&status);
+            scanned.portable_mode = folder.disk.portable_mode(&directory, &status);
             scanned.identity = folder.disk.identity(&directory).filter(|_| expected != Some(TOP));
             scanned.key = scanned.identity.and_then(|id| identities.remove(&id)).or(expected.filter(|key| *key == TOP));
             if scope.is_quick && scanned.key.is_some() && scanned.key != expected {
@@ -328,7 +330,7 @@ fn add_entry(
         inode: entry.status().id.inode,
         mode: folder.disk.mode(entry.status()),
         modified: entry.status().modified.0,
-        is_backdated: false,
+        sent_date: SentDate::OnDisk,
         stamp: entry.settled_stamp(&folder.disk),
         is_busy: entry.was_written_within(BUSY),
         read: None,

@@ -29,7 +29,8 @@ fn read_file(content: u8) -> ScannedFile {
     let node = ChildLink { cid: Cid::of(Codec::Raw, &[content]), tsize: size };
     let digest = [content; 32];
     let content = EntryContent { kind, id: digest, size, mode: None, node, logs: Vec::new() };
-    let read = Some(ReadEntry { content, id_as_cut: digest, digest, stamp: None, is_stored: true }.into());
+    let read =
+        Some(ReadEntry { content, disk_mode: None, id_as_cut: digest, digest, stamp: None, is_stored: true }.into());
     ScannedFile {
         inode: 0,
         kind,
@@ -40,7 +41,7 @@ fn read_file(content: u8) -> ScannedFile {
         has_other_names: false,
         has_companions: false,
         modified: 0,
-        is_backdated: false,
+        sent_date: SentDate::OnDisk,
         read,
     }
 }
