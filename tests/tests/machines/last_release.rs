@@ -9,7 +9,6 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-use p2p_tests::drive::DriveClient;
 use p2p_tests::process::{
     Daemon, DaemonOptions, ScratchDir, TIMEOUT,
     fixture::{assert_lines, kill_during_conversion, unpack_used},
@@ -19,13 +18,19 @@ use p2p_tests::process::{
     wait::check,
     wait_until,
 };
+use p2p_tests::{drive::DriveClient, http::request};
 use serde_json::Value;
 
 use crate::{NODE, trial_with};
 
 /// The fixtures, each with the word in which all its text files end.
-pub const RELEASES: [(&str, &str); 4] =
-    [("release-0.2", "one"), ("release-0.3", "one"), ("release-0.4", "four"), ("release-0.5", "given")];
+pub const RELEASES: [(&str, &str); 5] = [
+    ("release-0.2", "one"),
+    ("release-0.3", "one"),
+    ("release-0.4", "four"),
+    ("release-0.5", "given"),
+    ("release-0.6", "six"),
+];
 
 pub fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
@@ -72,6 +77,8 @@ pub fn assert_answers(nas: &Daemon, answers: &BTreeMap<String, Vec<String>>) {
     for (command, lines) in answers {
         let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let mut answered = nas.json_lines(command.split(' '));
+        // The answers of release 0.6 were recorded before it stored `Plain`.
+        answered.retain(|line| !line["name"].as_str().is_some_and(|name| name.starts_with("Plain")));
         // Unpacking gave the hard link a new inode, which the daemon stores as a new version of `Backup` with the same
         // files.
         if command == "history Backup" {
@@ -133,7 +140,32 @@ fn opens_whole(fixture: &str, word: &str, is_killed: bool) -> Result<(), String>
     if fixture != "release-0.2" {
         archive_backup_and_passwords_go_on(&nas, root);
     }
+    if fixture == "release-0.6" {
+        modes_erasure_link_and_friend_go_on(&nas, &capture);
+    }
     Ok(())
+}
+
+fn modes_erasure_link_and_friend_go_on(nas: &Daemon, Capture { root, work, .. }: &Capture) {
+    nas.get("Plain", &work.join("Plain"));
+    let mode = |file: &str| fs::metadata(work.join("Plain").join(file)).expect("it exists").mode() & 0o177;
+    assert_eq!(mode("sub/moved"), 0);
+    assert_ne!(mode("run") & 0o100, 0);
+    assert!(!work.join("Plain/scan").exists());
+    let versions = nas.json_lines(["history", "Plain"]);
+    assert!(versions.len() >= 3, "the versions from before the rename are there: {versions:?}");
+    wait_until("no version has the erased file", TIMEOUT, || {
+        let has_it = |line: &&Value| nas.run(["cat", &format!("Plain@{}/scan", line["version"])]).code == 0;
+        check(!versions.iter().any(|line| has_it(&line)), "not yet")
+    });
+
+    // The link ends on 2028-01-10.
+    if std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() < 1_831_150_000 {
+        let link = fs::read_to_string(root.join("keys/folder-link")).expect("a link");
+        let path = &link[link.find("/s/").expect("a link")..];
+        assert_eq!(request(DriveClient::new(nas).address, "GET", path, &[], b"").status, 200);
+    }
+    assert_eq!(nas.json_lines(["friend"])[0]["name"], "pal");
 }
 
 fn archive_backup_and_passwords_go_on(nas: &Daemon, root: &Path) {

@@ -74,7 +74,7 @@ async fn machine_that_awaits_its_upgrade_keeps_its_places_unlike_one_that_is_off
         assert_eq!(chunks(&home) != before, is_off, "{before:?}");
         assert_eq!(home.on(NAS).status().await.alerts.len(), usize::from(is_off));
         if !is_off {
-            home.machines.set_program(PI, PROTOCOL, "0.6.0");
+            home.machines.set_program(PI, PROTOCOL, env!("CARGO_PKG_VERSION"));
             until("it is safe again", async || home.on(NAS).is_safe().await).await;
             assert_eq!(chunks(&home), before);
         }
