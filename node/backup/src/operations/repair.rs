@@ -74,6 +74,11 @@ pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> 
     if job.faults.files().iter().any(is_pack) {
         return session.connection.check_faults();
     }
+    // A server may not say that it lacks the right to read a file. Intact packs would then lose their only index, so
+    // that is kept until `conclude` has found that no snapshot needs them.
+    if !session.connection.target.is_disk() && job.ledger().set_aside.iter().any(is_pack) {
+        return Ok(());
+    }
     lock.confirm()?;
     delete_set_aside(job, session, &[RepositoryPart::Index])
 }

@@ -5,7 +5,7 @@ use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, mounts::SmallDisk, tree, utf8, wait::check, wait_until};
 
 use super::{MIB, back_up, founder, judge, quick_repository, restic, snapshots, trial, wait_for_state, with_sample};
-use crate::NODE;
+use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -16,6 +16,7 @@ pub fn trials() -> Vec<Trial> {
         trial("damaged_snapshot_or_index_is_named_by_a_restore_and_replaced_by_a_run", damaged_files),
         trial("damaged_snapshot_of_another_program_is_left_to_a_person", foreign_snapshot),
         trial("files_that_may_not_be_read_are_named_and_kept", forbidden_files),
+        trial_with("backup::files_that_rclone_may_not_read_are_kept", &["restic", "rclone"], forbidden_to_rclone),
         trial("empty_directory_a_pack_after_a_file_with_its_bytes_is_kept", twin_tree),
         trial("lost_chunk_gives_a_snapshot_that_says_so", lost_chunk),
     ]
@@ -158,7 +159,9 @@ fn foreign_snapshot() -> Result<(), String> {
     Ok(())
 }
 
-fn forbidden_files() -> Result<(), String> {
+/// Starts a machine with a backup at `usb`, where restic has since added a snapshot that the daemon may not read. The
+/// file `foreign` lists restic's files.
+fn with_foreign_files(scheme: &str) -> Result<UserHome, String> {
     // Without these capabilities, root cannot read another user's private files.
     let rights = "-dac_override,-dac_read_search";
     let limited = NODE.daemon().prefix(["setpriv", "--bounding-set", rights, "--inh-caps", rights]);
@@ -168,7 +171,7 @@ fn forbidden_files() -> Result<(), String> {
     let home = UserHome::new(limited.start(), "mkdir files; echo 1 >files/a");
     quick_repository(&home, "usb");
     home.run("add --preserve --name files files").ok();
-    back_up(&home, "usb");
+    back_up(&home, &format!("{scheme}:{}", home.path("usb").display()));
     home.shell("find usb -type f | sort >own");
     restic(&home, "usb", "backup password");
     home.shell(
@@ -177,6 +180,21 @@ fn forbidden_files() -> Result<(), String> {
 
     home.shell("echo 2 >files/a");
     home.run("add --preserve --name files files").ok();
+    Ok(home)
+}
+
+fn forbidden_to_rclone() -> Result<(), String> {
+    let home = with_foreign_files("rclone")?;
+    for _ in 0..4 {
+        let _may_fail = home.run("backup run usb");
+    }
+    home.shell("xargs chown 0 <foreign");
+    restic(&home, "usb", "dump --no-lock --path $PWD/password latest /password | cmp - password");
+    Ok(())
+}
+
+fn forbidden_files() -> Result<(), String> {
+    let home = with_foreign_files("local")?;
     let message = home.run("backup run usb").expect_code(6).stderr;
     assert!(message.contains("may not be read") && message.contains("4321"), "{message}");
     home.shell("xargs chown 0 <foreign");
