@@ -152,7 +152,13 @@ impl SimulatedOffice {
     fn tell(&mut self, key: &Keypair, departure: Departure) {
         let network = Membership::private(&self.code.first_secret()).id().to_owned();
         let time = self.world.now().as_secs();
-        let note = MembershipNote { machine: key.public().to_peer_id(), time, departure, label: Label::default() };
+        let note = MembershipNote {
+            machine: key.public().to_peer_id(),
+            time,
+            joined: time,
+            departure,
+            label: Label::default(),
+        };
         let signed = note.sign(key, &network).or_else(|| note.sign_with_code(&self.code, &network));
         let hearer = self.any_running();
         self.member_list(hearer).merge_note(signed.expect("one of the two may sign"));

@@ -225,7 +225,7 @@ pub(super) enum AdmissionFailure {
     #[error("the network's key has changed, and both machines now have the new key")]
     RotationsExchanged,
     /// One of the two machines has been forgotten.
-    #[error("one of the two machines was forgotten, and waits for `p2p-node network join`")]
+    #[error("one of the two machines was forgotten, and has not joined again")]
     Forgotten,
     /// The peer's handshake message was invalid.
     #[error("{0}")]

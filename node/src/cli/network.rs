@@ -58,7 +58,7 @@ pub enum NetworkCommand {
         #[command(flatten)]
         content: ContentArgs,
     },
-    /// Join a private network (stop your own daemon first; a system service can keep running)
+    /// Join a private network (stop your own daemon first, unless it was forgotten; a system service can keep running)
     Join {
         /// Join code, as printed by `p2p-node network code` on one of its machines, or the recovery code if this
         /// machine has lost its network.toml; - reads standard input

@@ -16,6 +16,8 @@ use crate::{
 
 /// The first byte of a note. Notes are sent over the same channels as publications, which begin with another byte.
 const FORMAT: u8 = 0x4c;
+/// Set in a note's kind if the note has a `joined` time of its own.
+const HAS_JOINED: u8 = 0x80;
 const DOMAIN: &[u8] = b"p2p-node roster note\0";
 
 /// The membership change that a note announces. If two notes have the same time, the variant declared later wins.
@@ -54,6 +56,10 @@ pub struct MembershipNote {
     pub machine: PeerId,
     /// When the note was made, in Unix seconds, adjusted if necessary to be later than the note that it replaces.
     pub time: u64,
+    /// The machine's user has cancelled every `Forgotten` note from before this Unix second. Notes are ordered by this
+    /// time first, so a machine that has not heard of such a note cannot replace it by accident. In a `Forgotten` note,
+    /// and in one from before 0.7, it equals `time`.
+    pub joined: u64,
     /// Whether and how the machine has left.
     pub departure: Departure,
     /// The machine's label, so that version histories can still name the machine after all other records of it have
@@ -73,9 +79,13 @@ impl MembershipNote {
     /// Signs a machine's note about itself. Returns `None` if `key` is not the machine's key, or is not entitled to
     /// sign this kind of departure.
     pub fn sign(&self, key: &Keypair, network: &str) -> Option<SignedMembershipNote> {
-        let mut bytes = vec![FORMAT, self.departure as u8];
+        let has_joined = self.joined != self.time;
+        let mut bytes = vec![FORMAT, self.departure as u8 | if has_joined { HAS_JOINED } else { 0 }];
         bytes.extend(self.machine.to_bytes());
         bytes.extend(self.time.to_be_bytes());
+        if has_joined {
+            bytes.extend(self.joined.to_be_bytes());
+        }
         bytes.extend(public_key_of(&key.public().to_peer_id())?);
         bytes.extend(self.label.as_str().bytes());
         bytes.extend(key.sign(&signed_message(network, &bytes)).ok()?);
@@ -117,16 +127,17 @@ impl SignedMembershipNote {
     fn split(bytes: &[u8]) -> Option<(Self, &[u8; 32])> {
         use Departure::{Cancelled, Drained, Ended, Forgotten, WhenSilent};
         let ([FORMAT, kind, rest @ ..], _) = bytes.split_last_chunk::<64>()? else { return None };
-        let departure = *[Cancelled, WhenSilent, Ended, Drained, Forgotten].get(usize::from(*kind))?;
+        let departure = *[Cancelled, WhenSilent, Ended, Drained, Forgotten].get(usize::from(*kind & !HAS_JOINED))?;
         let (machine, rest) = rest.split_first_chunk()?;
         let (time, rest) = rest.split_first_chunk()?;
+        let (joined, rest) = if kind & HAS_JOINED == 0 { (time, rest) } else { rest.split_first_chunk()? };
+        let [time, joined] = [*time, *joined].map(u64::from_be_bytes);
         let (signer, label) = rest.split_first_chunk()?;
-        if label.len() > crate::label::MAX_LABEL_BYTES {
+        if label.len() > crate::label::MAX_LABEL_BYTES || joined > time {
             return None;
         }
         let label = Label::new(std::str::from_utf8(label).ok()?);
-        let note =
-            MembershipNote { machine: decode_peer_id(machine)?, time: u64::from_be_bytes(*time), departure, label };
+        let note = MembershipNote { machine: decode_peer_id(machine)?, time, joined, departure, label };
         Some((Self { note, bytes: Bytes::copy_from_slice(bytes), id: blake3::hash(bytes).into() }, signer))
     }
 
@@ -148,7 +159,8 @@ impl SignedMembershipNote {
     /// Returns whether this note supersedes `other`, a note about the same machine. The order is total, so all nodes
     /// agree.
     pub(super) fn replaces(&self, other: &Self) -> bool {
-        (self.note.time, self.note.departure, self.id) > (other.note.time, other.note.departure, other.id)
+        let rank = |signed: &Self| (signed.note.joined, signed.note.time, signed.note.departure, signed.id);
+        rank(self) > rank(other)
     }
 }
 

@@ -32,7 +32,7 @@ fn network() -> String {
 }
 
 fn note(number: u8, departure: Departure, time: u64) -> MembershipNote {
-    MembershipNote { machine: peer(number), time, departure, label: Label::new("nas") }
+    MembershipNote { machine: peer(number), time, joined: time, departure, label: Label::new("nas") }
 }
 
 fn signed(number: u8, departure: Departure, time: u64) -> SignedMembershipNote {

@@ -117,7 +117,7 @@ fn forgotten_machine_gets_nothing_until_it_joins_again() {
         laptop.restart();
         for node in [&laptop, &desk] {
             wait_until("it says so", TIMEOUT, || {
-                let said = node.status().to_string();
+                let said = Vec::from_iter(node.run(["status"]).text().split_whitespace()).join(" ");
                 check(said.contains("was forgotten, and is waiting"), said)
             });
         }

@@ -220,7 +220,7 @@ async fn forgotten_machine_is_reported_once_and_waits_to_join_again_or_to_be_loc
     home.on(PI).rejoin().await;
     home.wait_for_file("later/text", "a secret").await;
     home.wait_for_file("single/7", "7").await;
-    assert!(!says(&home, NAS, "is waiting").await);
+    until("it no longer waits", async || !says(&home, NAS, "was forgotten, and is waiting").await).await;
     until("it is dialled again", async || home.machines.dialled_by(DESK) == [NAS, PI]).await;
     home.machines.kill(PI).await;
     sleep(REPAIR_DELAY).await;
@@ -476,4 +476,25 @@ async fn drain_names_a_removed_folder_that_only_a_pin_keeps_and_lost_history() {
     let report = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
     assert!(report.unsaved.concat().starts_with("thesis: "), "{report:?}");
     assert_eq!(report.lost, ["earlier versions of docs"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn machine_that_has_not_heard_that_it_was_forgotten_cannot_cancel_that() {
+    let mut home = Household::found(2).await;
+    let container = home.machines.add_ephemeral(NAS).await;
+    home.settled().await;
+    home.machines.kill(container).await;
+    sleep(REPAIR_DELAY).await;
+    forget(&home, NAS, container).await.unwrap();
+    home.save(NAS, "later", "a secret").await;
+    sleep(REPAIR_DELAY).await;
+
+    // An ephemeral machine signs a note whenever it starts or stops.
+    home.machines.move_to(container, 1);
+    home.machines.start(container).await;
+    home.machines.end(container).await;
+    home.machines.start(container).await;
+    home.machines.move_to(container, 0);
+    until("it learns why it is refused", async || says(&home, container, "was forgotten").await).await;
+    assert!(home.on(container).cat("later/text").await.is_err());
 }

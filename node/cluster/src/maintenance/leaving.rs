@@ -66,9 +66,16 @@ impl LeavingService {
     }
 
     fn next_note(&self, machine: PeerId, departure: Departure) -> MembershipNote {
-        let after = self.member_list().lock().note(&machine).map_or(0, |earlier| earlier.time.saturating_add(1));
+        let earlier = self.member_list().lock().note(&machine).cloned();
+        let time = self.member_list().now().max(earlier.as_ref().map_or(0, |earlier| earlier.time.saturating_add(1)));
+        let joined = match earlier {
+            _ if departure == Departure::Forgotten => time,
+            Some(earlier) if earlier.departure == Departure::Forgotten => time,
+            Some(earlier) => earlier.joined,
+            None => 0,
+        };
         let label = self.deps.locate.label(&machine).unwrap_or_default();
-        MembershipNote { machine, time: self.member_list().now().max(after), departure, label }
+        MembershipNote { machine, time, joined, departure, label }
     }
 
     async fn sign(&self, departure: Departure) -> Result<(), StoreError> {

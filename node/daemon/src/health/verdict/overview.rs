@@ -12,12 +12,16 @@ const MAX_OTHERS: usize = 5;
 
 /// Builds the overview. `findings` must not be empty, and must have their final levels.
 pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverview {
-    if facts.status.peers == 0 && findings.iter().any(|finding| finding.kind == FindingKind::VersionsDiffer) {
+    if facts.status.identity == Some(IdentityFault::Forgotten) {
+        // The other machines only seem to be offline.
+        findings
+            .retain(|finding| !finding.kind.follows_from_isolation() && finding.kind != FindingKind::MachineOffline);
+    } else if facts.status.peers == 0 && findings.iter().any(|finding| finding.kind == FindingKind::VersionsDiffer) {
         // This machine is not offline. The mismatch is the cause of everything that follows from having no peer.
         findings
             .retain(|finding| !finding.kind.follows_from_isolation() && finding.kind != FindingKind::NeverConnected);
     } else if let Some(isolation) = isolation(facts, &findings) {
-        let is_excluded = matches!(facts.status.identity, Some(IdentityFault::ShutOut | IdentityFault::Forgotten));
+        let is_excluded = facts.status.identity == Some(IdentityFault::ShutOut);
         findings.retain(|finding| !finding.kind.follows_from_isolation());
         findings.extend((!is_excluded).then_some(isolation));
     }
