@@ -120,6 +120,7 @@ impl LocalNode {
             bytes: plan.survey.bytes,
             same_content: plan.survey.twins.clone(),
             related: plan.survey.related.iter().cloned().collect(),
+            former_holders: plan.survivors.iter().cloned().collect(),
             searched_all: !plan.survey.is_incomplete,
             pins: plan.pins.iter().map(|pinned| pinned.root.to_string()).collect(),
             revoked_links: self.link_ids(|anchor| erased.contains(anchor)),

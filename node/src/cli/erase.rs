@@ -132,6 +132,10 @@ fn describe(report: &EraseReport) -> Vec<String> {
             &report.related,
             "Not erased, but may hold a copy, perhaps only in history (erasing one deletes its current file too)",
         ),
+        (
+            &report.former_holders,
+            "Earlier versions at this path stay, because they were moved or copied to these files (erase those to remove them)",
+        ),
         (&report.other_links, "These links serve those files"),
         (&report.revoked_links, "These links to it are revoked"),
         (&report.pins, "These pins keep the content until you unpin them"),

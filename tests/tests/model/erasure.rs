@@ -111,8 +111,7 @@ pub async fn erase(world: &mut World, step: &Step) -> Verdict {
     // A file that was moved away from the path keeps its versions there, and the plan names it. `services erase::`
     // checks which versions those are.
     let is_gone = after.keys().all(|(other, _)| other != *path);
-    let names_others = !plan.related.is_empty() || !plan.same_content.is_empty();
-    require!(NO_STORE_HAS_IT, is_gone || names_others, "{path} is in {after:?}");
+    require!(NO_STORE_HAS_IT, is_gone || !plan.former_holders.is_empty(), "{path} is in {after:?}");
     let announced = Vec::from_iter(plan.paths.iter().filter_map(|shown| Some(shown.split_once('/')?.1)));
     let mut freed = BTreeSet::new();
     for file @ (other, content) in before.keys().filter(|file| !after.contains_key(file)) {

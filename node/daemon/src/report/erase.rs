@@ -29,6 +29,8 @@ pub struct EraseReport {
     pub same_content: Vec<String>,
     /// Other paths that have had the same content or may hold a draft of it, and are not erased.
     pub related: Vec<String>,
+    /// Current files that once had one of the `paths`. Their versions from that time stay under that path.
+    pub former_holders: Vec<String>,
     /// Whether the content could be read, and every folder searched for `same_content` and `related`.
     pub searched_all: bool,
     /// CIDs of this machine's pins that keep the content.

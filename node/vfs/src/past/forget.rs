@@ -104,7 +104,6 @@ impl Past<'_> {
         let trash_trees = self.trash_trees_of(line.current());
         let mut published = Vec::new();
         if mode == ForgetMode::Drop {
-            let before = catalogue.own_latest_for(&name);
             if !others.is_empty() {
                 published.push(catalogue.ask_to_forget(line, below).await?);
             }
@@ -118,7 +117,8 @@ impl Past<'_> {
                 Ok(())
             };
             self.with_way_back(&name, forget).await?;
-            published.extend(catalogue.own_latest_for(&name).into_iter().filter(|latest| !before.contains(latest)));
+            // Unchanged entries are confirmed too, because this may repeat a command that no machine has confirmed.
+            published.extend(catalogue.own_latest_for(&name));
             self.fs.ask_for_erasure().await;
         }
         drop(publisher);

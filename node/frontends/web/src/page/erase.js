@@ -15,6 +15,7 @@ import { session } from './permissions.js';
  * @property {number} bytes
  * @property {string[]} same_content
  * @property {string[]} related
+ * @property {string[]} former_holders
  * @property {boolean} searched_all
  * @property {string[]} pins
  * @property {string[]} revoked_links
@@ -60,6 +61,8 @@ function describe({ paths: [path = 'the file', ...formerPaths], versions, curren
     listing('These current files have the same content, and stay', plan.same_content),
     listing('Not erased, but may hold a copy, perhaps only in history (erasing one deletes its current file too)',
       plan.related),
+    listing('Earlier versions at this path stay, because they were moved or copied to these files',
+      plan.former_holders),
     plan.searched_all ? null : h('p', {}, 'The search for files with the same content is incomplete.'),
     plan.revoked_links.length ? h('p', {}, 'Its share links are revoked.') : null,
     plan.pins.length ? h('p', {}, 'A pin keeps the content until you unpin it.') : null,
