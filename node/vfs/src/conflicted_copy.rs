@@ -67,6 +67,24 @@ pub(crate) fn contested_name(stored: &str, exists: impl Fn(&str) -> bool) -> (St
 }
 
 impl Fs {
+    /// Returns whether the file at `path` in `name` has a conflicted copy with this [`content`](Self::content_id).
+    ///
+    /// # Errors
+    /// Fails if the file's directory or one of its copies cannot be read.
+    #[boxed]
+    pub async fn has_conflicted_copy(&self, name: &str, path: &[String], content: &p2p_protocol::Cid) -> Result<bool> {
+        let view = self.view(name).await?;
+        let (file, above) = path.split_last().ok_or(FsError::AtTop)?;
+        for (other, link) in view.links(above).await? {
+            if ConflictedCopy::parse(&other).is_some_and(|copy| copy.original == *file)
+                && self.content_id(&view.describe(other, link).await?).await? == *content
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns a free path for a conflicted copy of the file at `path` in `name`, which has the Unix time `modified`.
     /// The copy is named after `device`, or else after the machine that last changed the file.
     ///

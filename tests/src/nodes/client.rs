@@ -156,7 +156,7 @@ impl Client {
         Ok(self.library.handle_command(request, call).await?.try_collect().await?)
     }
 
-    /// Sends a request such as `GET /path`. A second path in `line` is sent as the `Destination` header.
+    /// Sends a request such as `GET /path`. A third word in `line` is the `Destination`, or the `Range` of a `GET`.
     pub async fn http(&self, login: Login<'_>, line: &str, body: impl Into<Body>) -> Answer<String> {
         self.http_with(login, line, None, body.into()).await
     }
@@ -218,6 +218,9 @@ impl Client {
         }
         if let Login::Agent { agent, .. } = login {
             request = request.header(header::USER_AGENT, agent);
+        }
+        if let ["GET", _, range] = words[..] {
+            request = request.header(header::RANGE, range);
         }
         if words[0] == "PROPFIND" {
             request = request.header("depth", "1");

@@ -143,6 +143,7 @@ async fn a_write_replaces_only_what_its_login_has_seen() {
         ("one PUT ~/b 1; two GET ~/b; one MOVE ~/b ~/a; two PUT ~/a 2", "a=2"),
         ("one PUT ~/a 1; two PUT ~/a 1; two PUT ~/a 2", "a=2"),
         ("one PUT ~/a; two PUT ~/a 2", "a=2"),
+        ("one PUT ~/a 1; two PUT ~/a 2; one PUT ~/a 1; two PUT ~/a 2", "a!one=1 a!two=2 a=2"),
         ("one PUT ~/a 1; shared PUT ~/a 2", "a=2"),
     ];
     let mut home = with_school(1, 1).await;
@@ -178,6 +179,27 @@ async fn a_write_replaces_only_what_its_login_has_seen() {
             assert_eq!(shown.join(" "), expected, "{folder}: {requests}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_is_no_read_and_a_new_mode_is_no_new_content() {
+    let home = Household::found(1).await;
+    home.sh(NAS, "put probed theirs");
+    home.sync_with(NAS, json!({})).await.unwrap();
+    let nas = home.on(NAS);
+    let (_, app) = device(&nas, "phone", json!({ "only": ["docs"] }));
+    nas.http(Login::App(&app), "PUT /dav/docs/own", "one").await.unwrap();
+    until("it arrives", async || home.sh(NAS, "ls").contains("own")).await;
+    home.sh(NAS, "chmod 600 own; touch -d 2020-01-01 own");
+    home.sync_with(NAS, json!({})).await.unwrap();
+    nas.http(Login::App(&app), "GET /dav/docs/probed bytes=0-1", "").await.unwrap();
+    for file in ["own", "probed"] {
+        nas.http(Login::App(&app), &format!("PUT /dav/docs/{file}"), "two").await.unwrap();
+    }
+    sleep(PUBLISHED).await;
+    let mut contents = Vec::from_iter(nas.tree("docs").await.unwrap().into_values());
+    contents.sort();
+    assert_eq!(Vec::from_iter(contents.iter().map(|content| content.trim())), ["theirs", "two", "two"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ use super::{
 
 /// Files up to this size are stored inline in their root node, as one chunk instead of two. The limit is small because
 /// a directory listing reads every root, and because identical files with different mtimes do not share a root.
-const MAX_INLINE_BYTES: u64 = 4096;
+pub const MAX_INLINE_BYTES: u64 = 4096;
 
 /// A file that has been read.
 #[derive(Debug)]

@@ -40,7 +40,7 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_daemon::{devices::seen::DeviceTransfer, identity::scope::LoginScope, node::LocalNode, report::LoginLine};
+use p2p_node_daemon::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use p2p_node_vfs::{Fs, FsEntry, View};
 use p2p_protocol::catalogue::ContentKind;
 
@@ -308,8 +308,12 @@ impl DavCall {
                 file_response(&self.api, &file, &self.request.method, range).await?
             }
         };
-        if self.request.method == Method::GET {
-            self.note_seen(&file.content.cid, DeviceTransfer::Download).await;
+        // A client that reads only the start of a file is looking for a thumbnail or a date.
+        let size = file.content.size;
+        let reaches_end =
+            |range: &HeaderValue| range.as_bytes().ends_with(format!("-{}/{size}", size.saturating_sub(1)).as_bytes());
+        if self.request.method == Method::GET && response.headers().get(header::CONTENT_RANGE).is_none_or(reaches_end) {
+            self.note_download(&file).await;
         }
         Ok(with_validators(response, &file))
     }

@@ -53,8 +53,17 @@ impl DavCall {
         }
     }
 
+    /// Records that the device has downloaded `file`.
+    pub(super) async fn note_download(&self, file: &FsEntry) {
+        if self.device().is_some()
+            && let Ok(content) = self.fs().content_id(file).await
+        {
+            self.note_seen(&content, DeviceTransfer::Download).await;
+        }
+    }
+
     /// Moves `existing`, which is at `path` and about to be replaced by the bytes `content`, to a conflict copy, unless
-    /// the device has seen it. Returns whether it did.
+    /// the device has seen it or such a copy exists. Returns whether it did.
     pub(super) async fn keep_unseen(
         &self,
         transaction: &mut Transaction,
@@ -67,14 +76,17 @@ impl DavCall {
         let has_own_content = existing.kind == ContentKind::File && existing.content.size > 0;
         // A copy of these is useless, or breaks the repository or the database that it belongs to.
         let is_auxiliary = is_scratch(inside, false) || is_unlisted(&existing.name) || database_of(inside).is_some();
-        if !has_own_content
-            || is_auxiliary
-            || existing.content.cid == *content
-            || self.api.node.has_seen(login, &existing.content.cid)
+        if !has_own_content || is_auxiliary {
+            return Ok(false);
+        }
+        let replaced = self.fs().content_id(existing).await?;
+        if replaced == *content
+            || self.api.node.has_seen(login, &replaced)
+            || self.fs().has_conflicted_copy(name, inside, &replaced).await?
         {
             return Ok(false);
         }
-        let writer = self.api.node.uploader_of(&existing.content.cid);
+        let writer = self.api.node.uploader_of(&replaced);
         let copy = self.fs().place_for_replaced(name, inside, writer, existing.modified).await?;
         transaction.expect(inside, If::Is(existing.link.cid));
         transaction.rename(inside, &copy, false);

@@ -348,7 +348,10 @@ impl DavCall {
             self.locks.tell(&mut transaction, to);
             // Some apps upload under a temporary name, and then move the file into place.
             let is_kept = match placed.filter(|_| !self.holds_lock(to, &tokens)) {
-                Some((_, source)) => self.keep_unseen(&mut transaction, to, existing, &source.content.cid).await?,
+                Some((_, source)) => {
+                    let content = self.fs().content_id(source).await?;
+                    self.keep_unseen(&mut transaction, to, existing, &content).await?
+                }
                 None => false,
             };
             if !is_kept {

@@ -8,6 +8,7 @@ use futures::{
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob};
 use p2p_node_content::{
     export::ExportError,
+    ingest::MAX_INLINE_BYTES,
     inspect::{ReadError, ResolvedNode, dag_error, fetch_error},
 };
 use p2p_node_util::{boxed, lock};
@@ -132,14 +133,14 @@ impl View {
         FsEntry::read(self.source.clone(), name, link, is_unstored, self.published()).await
     }
 
-    /// Returns the CID of the bytes of `file`, which was staged for this name.
+    /// Returns the [content id](Fs::content_id) of `file`, which was staged for this name.
     ///
     /// # Errors
     /// Fails if its root cannot be read.
     #[boxed]
     pub async fn content_of(&self, file: &crate::StagedFile) -> Result<p2p_protocol::Cid> {
         let link = ChildLink { cid: file.link.cid, tsize: file.link.tsize };
-        Ok(self.describe(String::new(), link).await?.content.cid)
+        self.fs.content_id(&self.describe(String::new(), link).await?).await
     }
 }
 
@@ -225,6 +226,22 @@ impl Fs {
             return None;
         }
         self.deps.store.peek(&first.hash, length).await.ok()?.filter(|start| start.len() == length)
+    }
+
+    /// Returns a CID that identifies the bytes of an entry, whatever its mode and time are.
+    ///
+    /// # Errors
+    /// Fails if it is a small file that cannot be read.
+    #[boxed]
+    pub async fn content_id(&self, entry: &FsEntry) -> Result<p2p_protocol::Cid> {
+        if entry.kind != ContentKind::File || entry.content.size > MAX_INLINE_BYTES {
+            return Ok(entry.content.cid);
+        }
+        // A two-way folder stores such a file in one chunk with its mode and time.
+        let unavailable = |_| crate::FsError::Unavailable(entry.name.clone());
+        let pieces = self.open(entry, 0, MAX_INLINE_BYTES).await.map_err(unavailable)?;
+        let bytes = pieces.try_collect::<Vec<_>>().await.map_err(unavailable)?.concat();
+        Ok(p2p_protocol::Cid::of(Codec::Raw, &bytes))
     }
 
     /// Streams `length` bytes of a file from `offset`.
