@@ -18,7 +18,7 @@ use super::NODE;
 /// Requests a range of `reference` on a persistent connection and returns the raw response.
 fn cat(socket: &mut UnixStream, reference: &str, offset: u64, length: u64) -> Vec<u8> {
     let body = format!(r#"{{"reference":"{reference}","offset":{offset},"length":{length}}}"#);
-    let head = "POST /v2/cat HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length:";
+    let head = "POST /v3/cat HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length:";
     write!(socket, "{head} {}\r\n\r\n{body}", body.len()).expect("write");
     let (mut response, mut buffer) = (Vec::new(), vec![0; 1 << 19]);
     while !response.ends_with(b"\r\n0\r\n\r\n") {

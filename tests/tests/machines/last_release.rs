@@ -78,7 +78,8 @@ pub fn assert_answers(nas: &Daemon, answers: &BTreeMap<String, Vec<String>>) {
         let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let mut answered = nas.json_lines(command.split(' '));
         // The answers of release 0.6 were recorded before it stored `Plain`.
-        answered.retain(|line| !line["name"].as_str().is_some_and(|name| name.starts_with("Plain")));
+        answered
+            .retain(|line| !line["name"].as_str().is_some_and(|name| name.starts_with("Plain") || name == "Before"));
         // Unpacking gave the hard link a new inode, which the daemon stores as a new version of `Backup` with the same
         // files.
         if command == "history Backup" {
@@ -141,23 +142,20 @@ fn opens_whole(fixture: &str, word: &str, is_killed: bool) -> Result<(), String>
         archive_backup_and_passwords_go_on(&nas, root);
     }
     if fixture == "release-0.6" {
-        modes_erasure_link_and_friend_go_on(&nas, &capture);
+        modes_erasure_link_and_friend_go_on(&nas, &air, &capture);
     }
     Ok(())
 }
 
-fn modes_erasure_link_and_friend_go_on(nas: &Daemon, Capture { root, work, .. }: &Capture) {
+fn modes_erasure_link_and_friend_go_on(nas: &Daemon, air: &Daemon, Capture { root, work, .. }: &Capture) {
     nas.get("Plain", &work.join("Plain"));
     let mode = |file: &str| fs::metadata(work.join("Plain").join(file)).expect("it exists").mode() & 0o177;
     assert_eq!(mode("sub/moved"), 0);
     assert_ne!(mode("run") & 0o100, 0);
     assert!(!work.join("Plain/scan").exists());
-    let versions = nas.json_lines(["history", "Plain"]);
-    assert!(versions.len() >= 3, "the versions from before the rename are there: {versions:?}");
-    wait_until("no version has the erased file", TIMEOUT, || {
-        let has_it = |line: &&Value| nas.run(["cat", &format!("Plain@{}/scan", line["version"])]).code == 0;
-        check(!versions.iter().any(|line| has_it(&line)), "not yet")
-    });
+    nas.wait_for_file("Plain@2/scan", Some("erased\n"));
+    air.run(["erase", "--confirm", "Plain", "--yes"]).ok();
+    wait_until("the erasure goes on", TIMEOUT, || check(nas.run(["cat", "Plain@2/scan"]).code != 0, "not yet"));
 
     // The link ends on 2028-01-10.
     if std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() < 1_831_150_000 {

@@ -538,18 +538,18 @@ async fn malformed_requests_are_rejected_and_server_continues() {
     let dir = fixture.dir.path();
     let close = "Connection: close\r\nHost: x\r\nContent-Type: application/json\r\n";
     let unknown =
-        send_raw(dir, format!("POST /v2/fly HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
+        send_raw(dir, format!("POST /v3/fly HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
     assert!(unknown.starts_with("HTTP/1.1 404") && unknown.contains(wire::VERSION_HEADER), "{unknown}");
     let malformed =
-        send_raw(dir, format!("POST /v2/add HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
+        send_raw(dir, format!("POST /v3/add HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
     assert!(malformed.starts_with("HTTP/1.1 4") && malformed.contains("cannot read this request"), "{malformed}");
-    let long = format!("POST /v2/cat HTTP/1.1\r\n{close}Content-Length: 10000000\r\n\r\n{}", "x".repeat(10_000_000));
+    let long = format!("POST /v3/cat HTTP/1.1\r\n{close}Content-Length: 10000000\r\n\r\n{}", "x".repeat(10_000_000));
     assert!(send_raw(dir, long.as_bytes()).await.starts_with("HTTP/1.1 413"));
     let headers: String = (0..101).map(|n| format!("h{n}: x\r\n")).collect();
-    let many = send_raw(dir, format!("POST /v2/ls HTTP/1.1\r\n{headers}\r\n").as_bytes()).await;
+    let many = send_raw(dir, format!("POST /v3/ls HTTP/1.1\r\n{headers}\r\n").as_bytes()).await;
     assert!(many.starts_with("HTTP/1.1 431"), "{many}");
     assert!(send_raw(dir, b"\x16\x03\x01 garbage\r\n\r\n").await.starts_with("HTTP/1.1 400"));
-    let missing = send_raw(dir, b"POST /v2/add-stream HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+    let missing = send_raw(dir, b"POST /v3/add-stream HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(missing.contains("options"), "{missing}");
     assert!(fixture.add("still").await.is_ok());
 }

@@ -57,7 +57,7 @@ pub fn maybe_send_raw_request() -> bool {
     let body = r#"{"reference":"film","output":"/tmp/written-by-another","directory":"/tmp","force":true}"#;
     let length = body.len();
     let request = format!(
-        "POST /v2/get HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST /v3/get HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     let mut stream = UnixStream::connect(socket).expect("connect");
     stream.write_all(request.as_bytes()).expect("write");
