@@ -36,6 +36,8 @@ pub(crate) struct RecordedMode {
     path: Vec<String>,
     mode: u32,
     is_directory: bool,
+    /// Whether the entry's node has its mode, and `mode` is what remains of any mode without the entry's ACL and group.
+    is_limit: bool,
 }
 
 /// The attributes of one entry, and the links to those of its children.
@@ -99,12 +101,17 @@ impl AttributePlace {
     /// Fails if a node of the tree is unavailable.
     pub async fn modes(self, source: &impl ChunkSource, reference: &str) -> Result<Vec<(Vec<String>, u32)>, ReadError> {
         let modes = self.recorded_modes(source, reference).await?;
-        Ok(modes.into_iter().map(|RecordedMode { path, mode, .. }| (path, mode)).collect())
+        Ok(modes
+            .into_iter()
+            .filter(|recorded| !recorded.is_limit)
+            .map(|RecordedMode { path, mode, .. }| (path, mode))
+            .collect())
     }
 
     async fn recorded_modes(self, source: &impl ChunkSource, reference: &str) -> Result<Vec<RecordedMode>, ReadError> {
         let mut modes = Vec::new();
         let mut count = 0;
+        let mut top_group = None;
         let mut level = vec![(Vec::<String>::new(), self)];
         while !level.is_empty() {
             let read = |(path, place): (Vec<String>, Self)| async move { (path, place.read(source, reference).await) };
@@ -120,7 +127,11 @@ impl AttributePlace {
                     level.push(([&path[..], &[name.to_owned()]].concat(), node.child(name)));
                 }
                 let is_directory = !node.entries.is_empty();
-                modes.extend(node.own.mode.map(|mode| RecordedMode { path, mode, is_directory }));
+                let group = node.own.owner.map(|(_, group)| group);
+                let has_own_group = *top_group.get_or_insert(group) != group;
+                let is_limit = node.own.mode.is_none();
+                let mode = node.own.mode.or_else(|| in_car::mode_limit(&node.own, has_own_group));
+                modes.extend(mode.map(|mode| RecordedMode { path, mode, is_directory, is_limit }));
             }
         }
         modes.sort_unstable();

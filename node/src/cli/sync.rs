@@ -246,7 +246,7 @@ fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(),
         let mut counts =
             format!("{equal} equal, {excluded} excluded, {waiting} waiting, {} unexplained", unexplained.len());
         if *not_compared > 0 {
-            counts += &format!(", {not_compared} not compared (databases with a log)");
+            counts += &format!(", {not_compared} not compared in full");
         }
         for line in stored.chain(differing).chain([format!("{} ({}): {counts}", folder.name, folder.path)]) {
             output.line(&text::escape(&line))?;

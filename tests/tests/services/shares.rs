@@ -209,6 +209,10 @@ async fn link_hides_what_the_sharing_machine_excludes_on_every_machine() {
         assert_eq!(home.visit(machine, &format!("{link}/film")).await.as_deref(), Ok("4\n"));
     }
 
+    home.sh(DESK, "put trip/.p2pignore '#include list'; put trip/list plan");
+    home.sync_with(DESK, json!({})).await.unwrap();
+    assert_eq!(home.visit(DESK, &format!("{link}/plan")).await, Err(404));
+
     let listing = async || home.on(DESK).http(Login::Friend, &format!("GET {link}/"), "").await.unwrap();
     assert!(listing().await.contains("diary"));
     home.sync_with(DESK, json!({ "options": { "exclude": ["passwords", "diary"] } })).await.unwrap();

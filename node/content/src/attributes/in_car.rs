@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_platform::acl::{ACCESS_ACL, mode_without_acl, widest_mode};
 use p2p_protocol::{
     Chunk, Cid, Codec,
     dag::{DagLink, DirectoryBuilder, EntryAttributes, FileMetadata, OWN_ATTRIBUTES, attribute_name},
@@ -17,6 +18,13 @@ use crate::inspect::{ReadError, dag_error};
 /// The start of the block that names a root and its attribute tree.
 const LABEL: &[u8] = b"p2p-node modes 1\n";
 const OTHERS_READ: u32 = 0o004;
+
+/// Returns the permission bits that an entry may keep without its ACL and its group, if it depends on either. The node's
+/// mode is not known here, so an entry with a group of its own is closed to the group, and with it all that it contains.
+pub(super) fn mode_limit(own: &EntryAttributes, has_own_group: bool) -> Option<u32> {
+    let by_acl = own.extended.get(ACCESS_ACL).map(|acl| mode_without_acl(widest_mode(acl), acl));
+    if has_own_group { Some(by_acl.unwrap_or(0o777) & 0o707) } else { by_acl }
+}
 
 /// An attribute tree that has only modes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,10 +49,12 @@ impl ModeTree {
         };
         let modes = match read.await {
             // Lost modes must not prevent an export, but any entry may have been private.
-            Err(ReadError::Missing { .. }) => vec![RecordedMode { path: Vec::new(), mode: 0o700, is_directory: true }],
+            Err(ReadError::Missing { .. }) => {
+                vec![RecordedMode { path: Vec::new(), mode: 0o700, is_directory: true, is_limit: false }]
+            }
             read => read?,
         };
-        if modes.iter().all(|recorded| recorded.mode & OTHERS_READ != 0) {
+        if modes.iter().all(|recorded| recorded.mode & OTHERS_READ != 0 && !recorded.is_limit) {
             return Ok(Vec::new());
         }
         let tree = Self::build(modes, reference)?;
@@ -72,7 +82,7 @@ impl ModeTree {
         let mut known = HashSet::new();
         let mut keep = |chunk: Chunk| chunks.extend(known.insert(*chunk.cid()).then_some(chunk));
         let mut directories = BTreeMap::<_, Vec<_>>::from([(Vec::new(), Vec::new())]);
-        for RecordedMode { mut path, mode, is_directory } in modes {
+        for RecordedMode { mut path, mode, is_directory, .. } in modes {
             let attributes = EntryAttributes { mode: Some(mode), ..EntryAttributes::default() };
             let leaf = raw_chunk(attributes.encode().expect("it has no extended attributes"));
             let name = path.pop_if(|_| !is_directory).map_or(OWN_ATTRIBUTES.into(), |name| escaped(&name));

@@ -107,6 +107,11 @@ impl WantedState {
             Some(mode) if platform::HAS_MODES && state.metadata.mode.is_none() => {
                 state.limited_to(modes.under_umask(mode) | if node.is_directory() { OWNER } else { 0 })
             }
+            // An imported version has lost its ACLs and groups, and records what remains of the nodes' modes.
+            Some(limit) if !state.has_attributes() => {
+                let mode = state.metadata.mode.map(|mode| mode & (limit | OWNER));
+                Self { metadata: FileMetadata { mode, ..state.metadata }, ..state }
+            }
             _ => state,
         }
     }

@@ -383,12 +383,13 @@ impl FolderFilter {
     }
 
     /// Returns whether an excluded entry may still arrive from another machine. That is so if only a mistyped line was
-    /// meant to exclude it, and this disk has no such entry: the user would otherwise never be asked about it.
+    /// meant to exclude it, and that line withholds nothing on this disk: the user would otherwise never be asked.
     pub fn may_arrive(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
         let rules = lock(&self.0);
-        let is_withheld = |memory: &ActiveMemory| memory.withheld.contains_key(&[directory, &[name.into()]].concat());
-        rules.hold_on(FilterQuery::new(directory, name, is_directory)) == Some(HoldCause::Mistyped)
-            && !rules.memory.as_ref().is_some_and(is_withheld)
+        let mistyped = RefCell::default();
+        let query = FilterQuery { mistyped: Some(&mistyped), ..FilterQuery::new(directory, name, is_directory) };
+        rules.hold_on(query) == Some(HoldCause::Mistyped)
+            && !rules.memory.as_ref().is_some_and(|memory| memory.asks_about(&mistyped.borrow()))
     }
 
     /// Returns whether a pattern excludes the file `name` in an included directory.

@@ -116,6 +116,9 @@ pub struct PatternMemory {
     /// The lines that look mistyped, but that the user has confirmed as they are written.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     literal: BTreeSet<String>,
+    /// The mistyped lines about which the user is being asked, because they withheld an entry in the last full scan.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    asked_slips: BTreeSet<String>,
 }
 
 impl PatternMemory {
@@ -163,7 +166,7 @@ impl PatternMemory {
     #[must_use]
     pub fn holds_only(mut self) -> Self {
         self.directories.retain(|_, directory| directory.missed.is_none() && !directory.held.is_empty());
-        Self { stashes: Vec::new(), literal: BTreeSet::new(), ..self }
+        Self { stashes: Vec::new(), literal: BTreeSet::new(), asked_slips: BTreeSet::new(), ..self }
     }
 
     /// Returns the held patterns, each with the path of its directory.
@@ -177,7 +180,11 @@ impl PatternMemory {
 
     /// Returns whether there is nothing to remember.
     pub fn is_empty(&self) -> bool {
-        self.directories.is_empty() && self.syncthing.is_none() && self.stashes.is_empty() && self.literal.is_empty()
+        self.directories.is_empty()
+            && self.syncthing.is_none()
+            && self.stashes.is_empty()
+            && self.literal.is_empty()
+            && self.asked_slips.is_empty()
     }
 }
 
@@ -209,8 +216,6 @@ pub(super) struct ActiveMemory {
     pub(super) withheld: WithheldPaths,
     /// The mistyped lines that have withheld an entry since the last full scan began.
     found_slips: BTreeSet<String>,
-    /// Those of the last finished full scan, about which the user is being asked.
-    asked_slips: BTreeSet<String>,
     has_changed: bool,
     /// Whether the folder has been scanned before, so that a pattern file missing from the memory must be new.
     has_scanned: bool,
@@ -242,11 +247,16 @@ impl ActiveMemory {
         self.memory.literal.contains(line)
     }
 
+    /// Returns whether the user is being asked about one of these mistyped lines.
+    pub(super) fn asks_about(&self, slips: &BTreeSet<String>) -> bool {
+        !self.memory.asked_slips.is_disjoint(slips)
+    }
+
     /// Records an entry that only held patterns exclude. `slips` are the mistyped lines that were meant to exclude it.
     pub(super) fn withhold(&mut self, path: Vec<String>, cause: HoldCause, slips: BTreeSet<String>) {
         self.withheld.insert(path, cause);
         if cause == HoldCause::Mistyped {
-            self.is_unsettled |= !slips.is_subset(&self.asked_slips);
+            self.is_unsettled |= !slips.is_subset(&self.memory.asked_slips);
             self.found_slips.extend(slips);
         }
     }
@@ -343,7 +353,9 @@ impl ActiveMemory {
 
     fn has_holds(&self) -> bool {
         let holds = |directory: &RememberedDirectory| directory.missed.is_none() && !directory.held.is_empty();
-        self.memory.syncthing.is_some() || !self.asked_slips.is_empty() || self.memory.directories.values().any(holds)
+        self.memory.syncthing.is_some()
+            || !self.memory.asked_slips.is_empty()
+            || self.memory.directories.values().any(holds)
     }
 
     pub(super) fn begin_whole_scan(&mut self) {
@@ -379,7 +391,7 @@ impl ActiveMemory {
             directories.remove(identity);
         }
         self.ask_about_found_stashes();
-        self.asked_slips = self.found_slips.clone();
+        self.memory.asked_slips = self.found_slips.clone();
         self.by_path.retain(|_, identity| self.listed.contains(identity));
         self.has_changed |= self.memory != before;
         self.is_unsettled = false;
@@ -393,7 +405,7 @@ impl ActiveMemory {
             directory.held.retain(|hold| !hold.is_asked || !hold.cause.is_asked_with(cause));
         }
         match cause {
-            HoldCause::Mistyped => self.memory.literal.append(&mut self.asked_slips),
+            HoldCause::Mistyped => self.memory.literal.append(&mut self.memory.asked_slips),
             HoldCause::Syncthing => self.memory.syncthing = None,
             HoldCause::Stashed => self.release_stashes(),
             _ => {}

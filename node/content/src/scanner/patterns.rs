@@ -13,7 +13,14 @@ pub(super) mod slips;
 pub(super) mod syncthing;
 mod whole_paths;
 
-use std::{borrow::Cow, collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::OnceLock};
+use std::{
+    borrow::Cow,
+    collections::{BTreeSet, HashMap},
+    fs::File,
+    io::Read as _,
+    path::Path,
+    sync::OnceLock,
+};
 
 use gix_glob::{
     Pattern,
@@ -256,21 +263,27 @@ impl PatternList {
 
     /// Parses `text` as the pattern file of the directory `place`. Blocks.
     pub fn of_file(text: &str, place: &Path) -> Self {
-        Self::with_included(text, place, |_| None)
+        Self::with_included(text, place, &HashMap::new())
     }
 
     /// Like [`of_file`](Self::of_file), for a file that is in `directory` now. An `#include` line is only a comment,
     /// but was meant to apply the file that it names. Blocks.
     pub(super) fn of_file_in(text: &str, directory: &Dir, place: &Path) -> Self {
-        let mut turns = 0..MAX_INCLUDED;
-        Self::with_included(text, place, |file| turns.next().and_then(|_| Self::read_file(directory, file).ok()))
+        let read = |file| Some((file, Self::read_file(directory, file).ok()?));
+        Self::with_included(text, place, &Self::included_files(text).filter_map(read).collect())
     }
 
-    fn with_included(text: &str, place: &Path, mut read: impl FnMut(&str) -> Option<String>) -> Self {
+    /// Returns the files that the `#include` lines of `text` name.
+    pub fn included_files(text: &str) -> impl Iterator<Item = &str> {
+        text.lines().filter_map(slips::included_file).take(MAX_INCLUDED)
+    }
+
+    /// Like [`of_file`](Self::of_file), given the texts of the [`included`](Self::included_files) files. Blocks.
+    pub fn with_included(text: &str, place: &Path, included: &HashMap<&str, String>) -> Self {
         let parse = |text: &str| {
             let line = PatternLine::of_file(text, place);
-            let Some(included) = slips::included_file(text).and_then(&mut read) else { return line };
-            let excluding = Self::lines(&included).filter(|line| !line.starts_with('!')).map(str::to_owned);
+            let Some(included) = slips::included_file(text).and_then(|file| included.get(file)) else { return line };
+            let excluding = Self::lines(included).filter(|line| !line.starts_with('!')).map(str::to_owned);
             line.corrected_to(&excluding.collect::<Vec<_>>(), place)
         };
         let is_used =

@@ -158,7 +158,7 @@ pub struct SyncVerifyReport {
     pub equal: u64,
     /// Number of excluded entries. An excluded directory counts as one.
     pub excluded: u64,
-    /// Number of SQLite databases that have a log, and so cannot be compared as a whole.
+    /// Number of entries that were read only in part: databases with a log, and repositories with rewritten objects.
     pub not_compared: u64,
     /// Number of entries that differ because they are waiting to be synced. `folder` gives the reason.
     pub waiting: u64,

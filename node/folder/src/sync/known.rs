@@ -105,7 +105,10 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     found.sort_by_key(|folder| folder.stopped_at == hashed::STOPPED_AT);
 
     let mut matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
-    for folder in vanished::moved_to(deps, &known, &own).await? {
+    // A directory that is recognised by its identity has not come from another disk.
+    let is_recognised = by_identity.is_some_and(|folder| folder.stopped_at != hashed::STOPPED_AT);
+    let candidates = if is_recognised { &[][..] } else { &known };
+    for folder in vanished::moved_to(deps, candidates, &own).await? {
         // Similar files are weaker evidence than the three keys, so only what keeps data private follows them.
         let SyncOptions { exclude, encrypt, .. } = folder.options_at(&new.path());
         matches.push(SyncOptions { exclude, encrypt, ..SyncOptions::default() });

@@ -128,7 +128,7 @@ pub struct FolderComparison {
     pub equal: u64,
     /// The number of entries that are excluded: by a pattern, or because they are special or online-only files.
     pub excluded: u64,
-    /// The number of databases that have a log, and so cannot be compared as a whole.
+    /// The number of databases with a log, and of repositories with rewritten objects. Only parts of them were read.
     pub not_compared: u64,
     /// The number of entries that differ because they are waiting to be synced.
     pub waiting: u64,

@@ -6,6 +6,7 @@
 
 use p2p_node_content::{inspect::ResolvedNode, walk::entries::VisitedEntry};
 use std::{
+    collections::HashMap,
     path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -47,6 +48,21 @@ impl HidingRules {
             stored == Some(true) || self.of_machine.iter().any(|list| verdict(list, &path, is_directory) == Some(true))
         });
         name.starts_with('.') || is_unlisted(name) || is_excluded
+    }
+}
+
+impl View {
+    /// Returns the text of the pattern file at `path`, if there is one. `place` names this view in errors.
+    async fn pattern_text(&self, path: &str, place: &str) -> Result<Option<String>> {
+        let path = Vec::from_iter(path.split('/').filter(|name| !matches!(*name, "" | ".")).map(str::to_owned));
+        let Some(file) = self.lookup(&path).await?.filter(|file| file.kind == ContentKind::File) else {
+            return Ok(None);
+        };
+        let unavailable = |_| FsError::Unavailable(place.to_owned());
+        let pieces = self.fs.open(&file, 0, MAX_PATTERN_BYTES + 1).await.map_err(unavailable)?;
+        let bytes = pieces.try_collect::<Vec<_>>().await.map_err(unavailable)?.concat();
+        // It is unknown what an unusable file was meant to exclude.
+        Ok(Some(PatternList::decode(&bytes).unwrap_or_else(|_| "*".to_owned())))
     }
 }
 
@@ -113,14 +129,13 @@ impl ViewedEntry {
         let Some(hiding) = self.hiding.as_mut().filter(|_| self.entry.is_directory()) else { return Ok(self) };
         // A view of its own keeps a walk from caching every directory.
         let own = View::at(&self.view.fs, self.entry.link.cid, self.view.tree().clone());
-        let file = own.lookup(&[PATTERN_FILE.to_owned()]).await?;
-        let Some(file) = file.filter(|file| file.kind == ContentKind::File) else { return Ok(self) };
-        let unavailable = |_| FsError::Unavailable(join_path(&own.tree().name, &self.path));
-        let pieces = self.view.fs.open(&file, 0, MAX_PATTERN_BYTES + 1).await.map_err(unavailable)?;
-        let bytes = pieces.try_collect::<Vec<_>>().await.map_err(unavailable)?.concat();
-        // It is unknown what an unusable file was meant to exclude.
-        let text = PatternList::decode(&bytes).unwrap_or_else(|_| "*".to_owned());
-        let list = PatternList::of_file(&text, Path::new(&join_path(&own.tree().name, &self.path)));
+        let place = join_path(&own.tree().name, &self.path);
+        let Some(text) = own.pattern_text(PATTERN_FILE, &place).await? else { return Ok(self) };
+        let mut included = HashMap::new();
+        for file in Vec::from_iter(PatternList::included_files(&text)) {
+            included.extend(own.pattern_text(file, &place).await?.map(|text| (file, text)));
+        }
+        let list = PatternList::with_included(&text, Path::new(&place), &included);
         hiding.stored.insert(1, (self.path.len(), list.into()));
         Ok(self)
     }

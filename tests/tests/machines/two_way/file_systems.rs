@@ -225,13 +225,29 @@ pub fn narrowed_modes() -> Result<(), String> {
     folder.sync("--two-way");
     assert_eq!(folder.on_desk(MODES), "640 700 600 600");
 
+    // An ACL that is only inherited narrows nothing, but a later change does.
+    folder.on_desk("echo 1 >shared/arrived; echo 2 >later; chmod 660 shared/arrived later");
+    folder.on_disk("setfacl -m d:u:4002:rwx shared");
+    folder.sync("--two-way");
+    folder.on_disk("echo more >>shared/arrived; chgrp 4100 later");
+    folder.sync("--two-way");
+    assert_eq!(folder.on_desk("stat -c %a shared/arrived later | xargs"), "660 600");
+
     // The second add takes the files from the scan cache.
     folder.on_disk("cp -a . ../added; rm -r ../added/.p2p-sync; touch -d 2020-01-01 ../added/*");
     for _ in 0..2 {
         folder.lap.run_words(&["add", "--name", "added", utf8(&folder.disk.path().join("added"))]).ok();
-        folder.desk.run("get --fresh added -o got").ok();
+        folder.desk.node.wait_for_file("added/list", Some("list\n"));
+        folder.desk.run("get added -o got").ok();
         assert_eq!(folder.desk.shell(&format!("cd got; {MODES}; rm -r ../got")), "640 700 600 600");
     }
+
+    folder.lap.run_words(&["add", "--preserve", "--name", "kept", utf8(&folder.disk.path().join("added"))]).ok();
+    folder.desk.node.wait_for_file("kept/list", Some("list\n"));
+    for line in ["export kept -o kept.car", "import kept.car --name imported", "get imported -o got"] {
+        folder.desk.run(line).ok();
+    }
+    assert_eq!(folder.desk.shell(&format!("cd got; {MODES}")), "640 700 600 600");
     Ok(())
 }
 

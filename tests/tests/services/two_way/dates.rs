@@ -94,3 +94,16 @@ async fn a_corrected_date_yields_to_an_edit_and_to_a_deletion() {
     assert_eq!(home.sh(DESK, "date -r c +%F"), "2020-07-01");
     assert_ne!(home.sh(PI, "date -r a +%F"), "2020-07-01");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_keeps_a_narrower_mode_that_has_not_reached_its_disk() {
+    let mut home = Household::two_way("put a 0; put b 0").await;
+    home.pause_docs(PI).await;
+    home.change(DESK, "chmod 600 a; touch -d 2020-07-01 b").await;
+    home.change(PI, "put a 1").await;
+    home.apart("chmod 600 b", "touch -d 2021-07-01 b").await;
+    assert_eq!(home.meet().await, "a=1 b=0");
+    let metadata = |machine| home.sh(machine, "stat -c %a a b | uniq; date -r b +%F");
+    assert!(metadata(DESK).starts_with("600\n202"), "{}", metadata(DESK));
+    assert_eq!(metadata(PI), metadata(DESK));
+}

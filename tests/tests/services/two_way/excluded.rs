@@ -105,6 +105,7 @@ async fn the_choice_follows_a_local_move() {
         (json!(["taxes"]), "mv taxes tax; put tax/new 3", "other/k=1 tax/2025/a=0 tax/new=3"),
         (json!(["taxes"]), "mkdir old; put old/own 2; mv taxes old", "old/taxes/2025/a=0 other/k=1"),
         (json!(["taxes", "2025"]), "mv taxes tax; put tax/own 2", "other/k=1 tax/2025/a=0"),
+        (json!(["other", "k"]), "mv other/k other/l", "other/l=1 taxes/2025/a=0"),
         (json!(["taxes"]), "mv taxes tax; put taxes/new 3", "other/k=1 tax/2025/a=0 taxes/new=3"),
     ] {
         let home = Household::found(3).await;

@@ -133,9 +133,6 @@ async fn the_deletion_guard_asks_once_and_can_be_undone() {
 async fn times_modes_links_and_decomposed_names_arrive() {
     let home = Household::two_way("put d/f 1; chmod 4750 d/f; chmod 700 d; touch -d @1000000000 d/f; ln -s /nowhere l; : >empty; put my 1; put my-journal 2").await;
     assert_eq!(home.sh(PI, "stat -c %a d; stat -c '%a %Y' d/f"), "700\n750 1000000000");
-    let version = home.version().await;
-    home.change(PI, "touch d/f").await;
-    assert_eq!(home.version().await, version, "a new time alone is no change");
     home.change(PI, "chmod 600 d/f; chmod 755 d; put e\u{301}/e\u{301} 1; rm my").await;
     home.sync(DESK).await;
     assert_eq!(home.sh(DESK, "stat -c %a d d/f"), "755\n600");

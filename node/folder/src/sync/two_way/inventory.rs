@@ -79,6 +79,11 @@ pub(crate) struct FileNote {
     /// Set for a repository, if it is known. It is saved after `date`.
     #[serde(skip)]
     pub(crate) base: Option<Box<RepositoryBase>>,
+    /// The [local bits](super::disk::FolderDisk::local_bits) that the file had when it was last synced. Only further
+    /// ones narrow `mode`: a file that has merely inherited an ACL here must keep its mode where it came from. They are
+    /// saved after `base`.
+    #[serde(skip)]
+    pub(crate) local_bits: u32,
 }
 
 impl FileNote {
@@ -97,6 +102,7 @@ impl FileNote {
             is_hidden: false,
             date: None,
             base: None,
+            local_bits: 0,
         }
     }
 
@@ -128,6 +134,11 @@ impl FileNote {
             let namesakes = layout.state.directories.get(directory).map(|stored| stored.named(self.name(disk_name)));
             namesakes.into_iter().flatten().filter(move |file| file.real_write() == *dot)
         })
+    }
+
+    /// Returns the mode to send for this file, now that it has these `local_bits`.
+    pub(crate) fn narrowed_mode(&self, local_bits: u32) -> Option<u32> {
+        self.mode.map(|mode| mode & !(local_bits & !self.local_bits))
     }
 
     /// Returns whether `disk_mode` matches the recorded mode on disk. An unknown mode counts as a match.

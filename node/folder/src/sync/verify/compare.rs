@@ -80,6 +80,8 @@ pub(super) struct WalkTotals {
     pub(super) not_compared: u64,
     /// The repositories that were entered. Each counts as one equal entry, unless something in it differs.
     repositories: Vec<TreePath>,
+    /// Those of them that have a stored object which could not be compared.
+    partly_read: BTreeSet<TreePath>,
     pub(super) differences: Vec<Difference>,
     /// Whether `differences` was truncated.
     pub(super) is_cut: bool,
@@ -92,6 +94,7 @@ impl WalkTotals {
         self.excluded += more.excluded;
         self.not_compared += more.not_compared;
         self.repositories.extend(more.repositories);
+        self.partly_read.extend(more.partly_read);
         self.differences.extend(more.differences);
         if self.differences.len() > MAX_LISTED {
             // Changes that are waiting to be synced must not push a damaged file off the list.
@@ -238,7 +241,9 @@ impl FolderWalk {
         for repository in mem::take(&mut totals.repositories) {
             let next = totals.differences.partition_point(|found| found.path < repository);
             let differs = totals.differences.get(next).is_some_and(|found| found.path.starts_with(&repository));
-            totals.equal += u64::from(!differs);
+            let count =
+                if totals.partly_read.contains(&repository) { &mut totals.not_compared } else { &mut totals.equal };
+            *count += u64::from(!differs);
         }
         totals.stored_but_excluded.sort();
         Ok(totals)
@@ -518,7 +523,8 @@ impl FolderWalk {
                     files.push((entry, node));
                     continue;
                 }
-                Ok(PageOutcome::Equal | PageOutcome::Unread) if open.repository.is_some() => {}
+                Ok(PageOutcome::Equal) if open.repository.is_some() => {}
+                Ok(PageOutcome::Unread) if open.repository.is_some() => open.note_unread(&entry.name),
                 Ok(PageOutcome::Equal) if !entry.is_opaque => open.totals.equal += 1,
                 // A database's log is never compared.
                 Ok(PageOutcome::Equal | PageOutcome::Unread) => open.totals.not_compared += 1,

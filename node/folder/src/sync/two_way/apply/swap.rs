@@ -12,6 +12,7 @@ use std::{
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::scanner::companion_endings;
 use p2p_node_platform::{self as platform};
+use p2p_protocol::two_way::StateKind;
 
 use super::{
     former_access::FormerAccess,
@@ -105,7 +106,8 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
         placed.members.len() == 1 && swap.logs.is_empty() && placed.status().has_same_content(&before)
     });
     let stamp = placed.and_then(|placed| placed.settled_stamp(&folder.disk));
-    Ok(Some(FileNote { stamp, disk_mode: folder.disk.mode(&before), date: Some(before.modified.0), ..new }))
+    let local_bits = if new.kind == StateKind::Link { 0 } else { folder.disk.local_bits(&directory, name) };
+    Ok(Some(FileNote { stamp, disk_mode: folder.disk.mode(&before), date: Some(before.modified.0), local_bits, ..new }))
 }
 
 /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.

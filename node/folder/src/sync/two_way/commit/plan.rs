@@ -199,7 +199,11 @@ impl<'a> CommitPlan<'a> {
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
             let file = &scanned.files[disk_name];
-            let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && file.sent_date != SentDate::Changed;
+            let has_metadata = |old: &&FileNote| {
+                old.has_mode(note.disk_mode)
+                    && old.narrowed_mode(note.local_bits) == old.mode
+                    && file.sent_date != SentDate::Changed
+            };
             note.date = Some(file.modified);
             let stored = match there.get(&*name) {
                 Some(there) if equal.is_some() => there.content(),
@@ -229,8 +233,12 @@ impl<'a> CommitPlan<'a> {
             {
                 note = self.amend(disk_name, old, note, read, there.get(&*name));
             } else if read.is_stored {
+                // Another machine may have removed permissions that this disk has not lost yet. The file gets the
+                // narrower mode when the round applies the state.
+                let cleared = old.map_or(0, |old| self.cleared_bits(disk_name, old));
+                let sent = FileNote { mode: note.mode.map(|mode| mode & !cleared), ..note.clone() };
                 self.remove(old);
-                note.dots = self.write_file(id, &name, &read.content, &note);
+                note.dots = self.write_file(id, &name, &read.content, &sent);
             } else {
                 self.revisit.push(child_path(&scanned.path, disk_name));
                 continue;
@@ -264,6 +272,13 @@ impl<'a> CommitPlan<'a> {
             self.write.clear_mode_bits(entry, cleared);
         }
         FileNote { dots: old.dots.clone(), id: old.id, mode: old.mode, ..note }
+    }
+
+    /// Returns the permission bits that other machines have removed from the file that `old` describes.
+    fn cleared_bits(&self, disk_name: &str, old: &FileNote) -> u32 {
+        let cleared =
+            old.stored_entries(disk_name, self.layout).filter_map(|entry| Some(old.mode? & !entry.content.mode?));
+        cleared.fold(0, |all, bits| all | bits)
     }
 
     fn write_file(&mut self, directory: Dot, name: &str, content: &EntryContent, note: &FileNote) -> Vec<(Dot, Dot)> {
@@ -321,13 +336,22 @@ impl<'a> CommitPlan<'a> {
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
     let EntryContent { kind, id, .. } = read.content;
     let disk_mode = read.disk_mode;
-    let kept_mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode);
-    let mode = kept_mode.map(|mode| mode & !read.local_bits()).or(read.content.mode);
+    let local_bits = read.local_bits();
+    let unchanged = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode);
+    let mode = unchanged.and_then(|old| old.narrowed_mode(local_bits)).or(read.content.mode);
     let id = match old {
         Some(old) if kind == StateKind::Repository && old.digest.is_some_and(|noted| noted != read.digest) => {
             changed_id(&old.id, id, &read.digest)
         }
         _ => id,
     };
-    FileNote { id, mode, disk_mode, digest: Some(read.digest), stamp: read.stamp, ..FileNote::new(&read.content) }
+    FileNote {
+        id,
+        mode,
+        disk_mode,
+        local_bits,
+        digest: Some(read.digest),
+        stamp: read.stamp,
+        ..FileNote::new(&read.content)
+    }
 }

@@ -71,6 +71,16 @@ impl FolderDisk {
         self.mode(status).map(|mode| mode & acl::portable_mode(Some(entry), status, self.top_group))
     }
 
+    /// Returns the bits that the mode of the file `name` has beyond its [portable](Self::portable_mode) form.
+    pub(crate) fn local_bits(&self, directory: &Dir, name: &str) -> u32 {
+        let read = || {
+            let file = directory.open_file(name).ok()?;
+            let status = file.status().ok()?;
+            Some(self.mode(&status)? & !self.portable_mode(&file, &status)?)
+        };
+        read().unwrap_or(0)
+    }
+
     /// Applies a new mode from a peer to an existing entry. A mode that only says what the entry's ACL or group already
     /// does is not set, because that would shut out the users whom they admit.
     pub(crate) fn update_mode(

@@ -82,8 +82,11 @@ fn decode_file(value: &[u8]) -> io::Result<FileNote> {
     }
     let (date, rest) = postcard::take_from_bytes(rest).map_err(|_| damaged())?;
     // Those of release 0.5 end after the date.
-    let base = if rest.is_empty() { None } else { decode(rest)? };
-    Ok(FileNote { date, base, ..note })
+    let (base, rest) =
+        if rest.is_empty() { (None, rest) } else { postcard::take_from_bytes(rest).map_err(|_| damaged())? };
+    // Those of release 0.6 end after the base.
+    let local_bits = if rest.is_empty() { 0 } else { decode(rest)? };
+    Ok(FileNote { date, base, local_bits, ..note })
 }
 
 fn head_of(file: &InventoryFile) -> io::Result<InventoryHead> {
@@ -107,7 +110,7 @@ impl InventoryStorage {
         if let Some(new) = new.and_then(index_key) {
             self.unsaved.insert(new, Some(Vec::new()));
         }
-        let row = new.map(|note| (note, note.date, &note.base));
+        let row = new.map(|note| (note, note.date, &note.base, note.local_bits));
         self.set_row([&[FILE], place.as_slice()].concat(), row.as_ref());
         self.unsaved_directories.insert(key);
     }

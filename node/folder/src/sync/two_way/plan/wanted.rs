@@ -208,6 +208,7 @@ fn update_note(folder: &mut OpenFolder, directory: DirectoryKey, disk_name: &str
         let file = above.open_file(disk_name)?;
         folder.disk.update_mode(&file, new.mode.map(|mode| mode & !withheld_bits(old)), &Inheritance::of(&above)?)?;
         note.disk_mode = folder.disk.mode(&file.status()?);
+        note.local_bits = folder.disk.local_bits(&above, disk_name);
     }
     if note.dots != old.dots && note.kind == StateKind::File && folder.disk.abilities.keeps_times {
         folder.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node });

@@ -12,6 +12,7 @@ use crate::sync::{
     changes::ChangedPaths,
     two_way::{
         context::RoundContext,
+        disk::{child_path, entry::DiskEntry},
         folder::OpenFolder,
         inventory::{DirectoryKey, TOP},
     },
@@ -26,8 +27,11 @@ pub(crate) async fn follow_local_moves(round: &mut RoundContext<'_>) -> Result<b
     let moves = round.folder.with(|folder| {
         let mut moves = Vec::new();
         for from in folder.filter.only() {
-            let Some(key) = visible_directory(folder, &from) else { continue };
-            moves.extend(new_place(folder, key)?.map(|to| (from, to)));
+            let to = match visible_directory(folder, &from) {
+                Some(key) => new_place(folder, key)?,
+                None => new_name(folder, &from),
+            };
+            moves.extend(to.map(|to| (from, to)));
         }
         Ok(moves)
     });
@@ -71,6 +75,21 @@ fn new_place(folder: &OpenFolder, key: DirectoryKey) -> io::Result<Option<TreePa
         SearchOutcome::Incomplete(why) => Err(why),
         SearchOutcome::Found | SearchOutcome::Exhausted => Ok(found),
     }
+}
+
+/// Returns the path of a sibling that has the content of the chosen file at `path`, if that file has vanished. Blocks.
+fn new_name(folder: &OpenFolder, path: &[String]) -> Option<TreePath> {
+    let (name, above) = path.split_last()?;
+    let key = visible_directory(folder, above)?;
+    let (disk_name, note) = folder.inventory.visible_files(key).find(|(disk_name, _)| composed(disk_name) == *name)?;
+    let directory = folder.open(key).ok().filter(|directory| directory.status_of(disk_name).is_err())?;
+    let has_content = |other: &String| {
+        let Ok(Some(entry)) = DiskEntry::at(&directory, other) else { return false };
+        entry.size() == note.size && entry.has_digest(&directory, other, note.digest).unwrap_or(false)
+    };
+    let mut names = directory.names().ok()?.into_iter().filter_map(|name| name.into_string().ok());
+    let found = names.find(|other| note.size > 0 && has_content(other))?;
+    Some(composed_path(&child_path(above, &found)))
 }
 
 /// Makes `only` the chosen paths, and saves them.

@@ -57,7 +57,10 @@ pub(crate) fn find_changed_files(
             // An unchanged stamp proves that the time is unchanged too, whatever an earlier release has noted.
             let has_stamp = file.stamp.is_some() && note.stamp == file.stamp;
             let has_new_date = !has_stamp && note.date.is_some_and(|date| date != file.modified);
-            if let Some(file) = has_new_date.then(|| as_touched(Some(digest))).flatten() {
+            if !has_stamp && has_new_acl_or_group(folder, scanned, name, note) {
+                touched.extend(as_touched(None).filter(|_file| !has_new_date));
+                changed.push((index, name.clone()));
+            } else if let Some(file) = has_new_date.then(|| as_touched(Some(digest))).flatten() {
                 touched.push(file);
             } else if (note.stamp, note.disk_mode, note.date) != (file.stamp, file.mode, Some(file.modified))
                 || note.is_hidden
@@ -66,6 +69,12 @@ pub(crate) fn find_changed_files(
             }
         }
     }
+}
+
+/// Returns whether a file's ACL or group has changed so that its synced mode admits too many users.
+fn has_new_acl_or_group(folder: &OpenFolder, scanned: &DirectoryOnDisk, name: &str, note: &FileNote) -> bool {
+    let is_narrowed = |above| note.narrowed_mode(folder.disk.local_bits(&above, name)) != note.mode;
+    note.kind == StateKind::File && folder.disk.open_path(&scanned.path, scanned.identity).is_ok_and(is_narrowed)
 }
 
 /// Updates a file's size, stamp, mode, time and digest in the inventory, and keeps its dots.

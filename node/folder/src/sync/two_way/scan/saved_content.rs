@@ -136,7 +136,7 @@ fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<Re
     let content = note.stored_entry(disk_name, layout)?.content.clone();
     Some(ReadEntry {
         id_as_cut: content.id,
-        content: EntryContent { mode: note.disk_mode.map(|mode| mode & note.mode.unwrap_or(mode)), ..content },
+        content: EntryContent { mode: note.disk_mode.map(|mode| mode & !note.local_bits), ..content },
         disk_mode: note.disk_mode,
         digest: note.digest?,
         // Without a stamp, the next scan notices that the file on disk has different content.

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use p2p_node_platform::FileKind;
+use p2p_node_platform::{FileKind, if_found};
 use p2p_node_vfs::{StoredLeaves, tree::TreePath};
 use p2p_protocol::dag::ChildLink;
 
@@ -23,21 +23,24 @@ impl FolderWalk {
     ) -> io::Result<(OpenPair, Vec<ComparedEntry>)> {
         let directory = self.open_directory(&path)?;
         let wanted = self.scope.names_in(&path);
+        let totals = WalkTotals::default();
+        let mut open = OpenPair { path, directory, is_moved_in: false, repository: Some(depth), totals };
         let mut entries = Vec::new();
         for (name, link) in links {
             if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&name)) {
                 continue;
             }
-            let status = match directory.status_of(&name) {
-                Err(why) if why.kind() == io::ErrorKind::NotFound => continue,
-                status => status?,
-            };
-            if matches!(status.kind, FileKind::File | FileKind::Directory) && !status.is_placeholder {
-                entries.push(ComparedEntry { name: name.clone(), status, is_opaque: true, stored: Some((name, link)) });
+            match if_found(open.directory.status_of(&name))? {
+                Some(status)
+                    if matches!(status.kind, FileKind::File | FileKind::Directory) && !status.is_placeholder =>
+                {
+                    let stored = Some((name.clone(), link));
+                    entries.push(ComparedEntry { name, status, is_opaque: true, stored });
+                }
+                _ => open.note_unread(&name),
             }
         }
-        let totals = WalkTotals::default();
-        Ok((OpenPair { path, directory, is_moved_in: false, repository: Some(depth), totals }, entries))
+        Ok((open, entries))
     }
 }
 
@@ -47,7 +50,20 @@ impl OpenPair {
         let has_size = entry.status.size == stored.size;
         let has_time = stored.modified == Some(entry.status.modified);
         // An object is named after its content, but git renews its time, and may write it again with other compression.
-        let is_object = self.repository.is_some_and(|depth| is_object(&self.child(&entry.name)[depth..].join("/")));
-        if is_object { has_size || has_time } else { has_size && has_time }
+        // A crash can leave it empty.
+        if self.is_object(&entry.name) { has_size || has_time || entry.status.size == 0 } else { has_size && has_time }
+    }
+
+    /// Notes that the stored entry `name` of a repository's directory was not compared.
+    pub(super) fn note_unread(&mut self, name: &str) {
+        if let Some(depth) = self.repository
+            && self.is_object(name)
+        {
+            self.totals.partly_read.insert(self.path[..depth].to_vec());
+        }
+    }
+
+    fn is_object(&self, name: &str) -> bool {
+        self.repository.is_some_and(|depth| is_object(&self.child(name)[depth..].join("/")))
     }
 }
