@@ -5,8 +5,8 @@
 //! - With glibc, medium-sized blocks come from `malloc`. mimalloc keeps them in pages of 128 KiB, each of which stays
 //!   resident for a single live block, whereas `malloc_trim` releases every free 4 KiB.
 //!
-//! It is a crate of its own so that the program under test can use it, while programs that embed the library do not link
-//! it.
+//! It is a crate of its own so that the program under test can use it, while programs that embed the library do not
+//! link it.
 
 #![allow(unsafe_code)]
 

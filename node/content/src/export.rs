@@ -3,7 +3,8 @@
 //! `get` writes into a *partial*, a temporary file or directory beside the target ([`target`]). Chunks are written
 //! concurrently and out of order ([`mod@file`], [`tree`]); the partial is then synced and renamed. Data left by an
 //! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
-//! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`](crate::read_ahead).
+//! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by
+//! [`read_ahead`](crate::read_ahead).
 //!
 //! A `get` keeps a [`footprint`] of what it wrote. The next `get` compares the target with that footprint ([`survey`]),
 //! writes only the differences into the partial ([`reuse`]), and moves them into the target ([`update`], or [`replace`]

@@ -134,7 +134,7 @@ fn describe(report: &EraseReport) -> Vec<String> {
         ),
         (
             &report.former_holders,
-            "Earlier versions at this path stay, because they were moved or copied to these files (erase those to remove them)",
+            "Earlier versions at this path stay, because they were moved or copied to these files (erase those too)",
         ),
         (&report.other_links, "These links serve those files"),
         (&report.revoked_links, "These links to it are revoked"),

@@ -204,8 +204,8 @@ async fn forget(request: &ForgetMachinesRequest, client: &ApiClient, output: &mu
     for warning in &report.warnings {
         output::warn(&text::escape(warning));
     }
-    let hint = "a forgotten machine gets nothing until `network join` is run on it, but it keeps the network's key; lock \
-                out one that was stolen or given away with `network rotate --without`";
+    let hint = "a forgotten machine gets nothing until `network join` is run on it, but it keeps the network's key; \
+                lock out one that was stolen or given away with `network rotate --without`";
     output.note_unless_quiet(hint);
     Ok(())
 }

@@ -224,7 +224,7 @@ impl RepositoryStorage for DirectoryStorage {
             Err(why) if why.kind() == ErrorKind::PermissionDenied => {
                 // The directory above it may be the one that is closed.
                 let status = path.ancestors().find_map(|path| platform::status(path).ok());
-                let owner = status.filter(|_| cfg!(unix)).map(|status| status.owner.0);
+                let owner = if cfg!(unix) { status.map(|status| status.owner.0) } else { None };
                 let target = self.top.display().to_string();
                 Err(BackupError::Forbidden { target, file: file.to_string(), why: reason(&why), owner })
             }

@@ -91,8 +91,8 @@ impl LeavingService {
         }
     }
 
-    /// Replaces an outdated membership note about this node, for example if the node was forgotten and has joined again,
-    /// or its drain was cancelled.
+    /// Replaces an outdated membership note about this node, for example if the node was forgotten and has joined
+    /// again, or its drain was cancelled.
     ///
     /// # Errors
     /// Fails if the store fails.

@@ -188,7 +188,7 @@ impl SharedMemberList {
         let MembershipNote { machine, departure, .. } = *note.note();
         let affects_admission = machine == local || departure == Departure::Forgotten || self.is_forgotten(&machine);
         self.lock().merge_note(note);
-        if let Some(keyring) = self.keyring.as_ref().filter(|_| affects_admission) {
+        if affects_admission && let Some(keyring) = &self.keyring {
             let notes = Vec::from_iter(self.lock().notes().cloned());
             set_departures(keyring, notes.iter(), &local);
         }

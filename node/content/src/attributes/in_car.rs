@@ -19,8 +19,9 @@ use crate::inspect::{ReadError, dag_error};
 const LABEL: &[u8] = b"p2p-node modes 1\n";
 const OTHERS_READ: u32 = 0o004;
 
-/// Returns the permission bits that an entry may keep without its ACL and its group, if it depends on either. The node's
-/// mode is not known here, so an entry with a group of its own is closed to the group, and with it all that it contains.
+/// Returns the permission bits that an entry may keep without its ACL and its group, if it depends on either. The
+/// node's mode is not known here, so an entry with a group of its own is closed to the group, and with it all that it
+/// contains.
 pub(super) fn mode_limit(own: &EntryAttributes, has_own_group: bool) -> Option<u32> {
     let by_acl = own.extended.get(ACCESS_ACL).map(|acl| mode_without_acl(widest_mode(acl), acl));
     if has_own_group { Some(by_acl.unwrap_or(0o777) & 0o707) } else { by_acl }

@@ -122,7 +122,7 @@ pub(super) fn stream<S: ChunkSource>(
         root: resolved.chunk,
         written: (!options.repeats).then(Mutex::default),
     });
-    let attributes = resolved.attributes.filter(|_attributes| options.keeps_modes);
+    let attributes = if options.keeps_modes { resolved.attributes } else { None };
     let modes = stream::iter(attributes.map(|attributes| (reader.clone(), attributes, resolved.path))).then(
         move |(reader, attributes, path)| async move {
             let blocks = ModeTree::blocks_for(&reader.source, root, attributes, &path, &reader.reference).await?;

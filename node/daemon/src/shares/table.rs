@@ -13,8 +13,8 @@ pub(super) const MAX_LINKS: usize = 500;
 /// No new link can be created while the table has this many rows, including revoked ones. Up to twice as many are
 /// accepted from peers.
 const MAX_ROWS: usize = 10_000;
-/// No new link can be created while the patterns of all links have this many bytes. One more list adds at most 1 MiB, so
-/// the table still fits into a message.
+/// No new link can be created while the patterns of all links have this many bytes. One more list adds at most 1 MiB,
+/// so the table still fits into a message.
 const MAX_PATTERN_BYTES: usize = 2 << 20;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

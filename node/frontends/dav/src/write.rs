@@ -174,7 +174,9 @@ impl DavCall {
         let existing = self.check_put(&tokens).await?;
         if self.is_conditional() {
             expect(&mut transaction, inside, existing.as_ref());
-        } else if let Some(existing) = existing.as_ref().filter(|_| !self.holds_lock(&self.path, &tokens)) {
+        } else if let Some(existing) = &existing
+            && !self.holds_lock(&self.path, &tokens)
+        {
             self.keep_unseen(&mut transaction, &self.path, existing, &content).await?;
         }
         self.locks.tell(&mut transaction, &self.path);
@@ -347,12 +349,12 @@ impl DavCall {
             self.check_visible(to, existing).await?;
             self.locks.tell(&mut transaction, to);
             // Some apps upload under a temporary name, and then move the file into place.
-            let is_kept = match placed.filter(|_| !self.holds_lock(to, &tokens)) {
-                Some((_, source)) => {
+            let is_kept = match placed {
+                Some((_, source)) if !self.holds_lock(to, &tokens) => {
                     let content = self.fs().content_id(source).await?;
                     self.keep_unseen(&mut transaction, to, existing, &content).await?
                 }
-                None => false,
+                _ => false,
             };
             if !is_kept {
                 transaction.remove(&to[1..]);

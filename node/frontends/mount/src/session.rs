@@ -59,7 +59,8 @@ impl KernelMount {
         directory.canonicalize().map_err(failed)
     }
 
-    /// Mounts `tree` on a [prepared](Self::prepare) directory. `report` is told why a program's call has failed. Blocks.
+    /// Mounts `tree` on a [prepared](Self::prepare) directory. `report` is told why a program's call has failed.
+    /// Blocks.
     pub fn start(
         tree: MountedTree,
         directory: PathBuf,

@@ -68,8 +68,8 @@ struct OpenConflict {
 
 impl Fs {
     /// Resolves the conflict of the file at `reference`, which may also be a conflict copy or a path inside one. If a
-    /// machine has several sides, the reference to a copy selects that one. `seen` holds the roots of the sides that the
-    /// user has compared.
+    /// machine has several sides, the reference to a copy selects that one. `seen` holds the roots of the sides that
+    /// the user has compared.
     ///
     /// # Errors
     /// Fails if there is no such conflict or side, or a side has changed meanwhile. Nothing is changed then.

@@ -1,5 +1,5 @@
-//! The inventory of a two-way folder: every path that has been synced to this disk, with its dots. A local change replaces
-//! exactly these dots, because they are the writes that the user has seen.
+//! The inventory of a two-way folder: every path that has been synced to this disk, with its dots. A local change
+//! replaces exactly these dots, because they are the writes that the user has seen.
 //!
 //! The inventory is not a cache. It is stored inside the folder, so that a backup restores both together.
 
@@ -28,8 +28,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::rows::MIN_REUSED_BYTES;
 
-/// Identifies a directory in the inventory. The key does not change when the directory moves, so a move does not touch the
-/// entries inside it.
+/// Identifies a directory in the inventory. The key does not change when the directory moves, so a move does not touch
+/// the entries inside it.
 pub(crate) type DirectoryKey = u64;
 pub(crate) const TOP: DirectoryKey = 0;
 
@@ -186,7 +186,8 @@ pub(crate) struct DisplacedFile {
     pub(crate) since: u64,
 }
 
-/// The creation, replacement or deletion of one file on disk. The inventory describes the file that is there beforehand.
+/// The creation, replacement or deletion of one file on disk. The inventory describes the file that is there
+/// beforehand.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FileSwap {
     pub(crate) slot: u64,

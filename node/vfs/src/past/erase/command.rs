@@ -122,7 +122,10 @@ impl Past<'_> {
                 let mut plan = self.describe_plan(line, path, erasures).await?;
                 let successor =
                     trace.survivors.iter().filter(|of| of.former == plan.path).max_by_key(|of| of.versions.end);
-                if let Some(successor) = successor.filter(|_| plan.paths.is_empty() && plan.begun_by.is_none()) {
+                if let Some(successor) = successor
+                    && plan.paths.is_empty()
+                    && plan.begun_by.is_none()
+                {
                     let current = join_path(&name, &successor.current);
                     return Err(FsError::ErasesMoved { former: join_path(&name, &plan.path), current });
                 }

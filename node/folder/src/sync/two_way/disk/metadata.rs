@@ -2,8 +2,8 @@
 //!
 //! An incoming file is written in the private directory, so the system cannot apply the inheritance rules of its target
 //! directory (acl(5), "Object creation and default ACLs"). This module applies them instead. If the disk refuses
-//! metadata, the content is still written. The inventory stores the mode that was read back, so the refusal is not sent as
-//! a change either.
+//! metadata, the content is still written. The inventory stores the mode that was read back, so the refusal is not sent
+//! as a change either.
 
 use std::io;
 

@@ -58,7 +58,9 @@ pub(crate) fn find_changed_files(
             let has_stamp = file.stamp.is_some() && note.stamp == file.stamp;
             let has_new_date = !has_stamp && note.date.is_some_and(|date| date != file.modified);
             if !has_stamp && has_new_acl_or_group(folder, scanned, name, note) {
-                touched.extend(as_touched(None).filter(|_file| !has_new_date));
+                if !has_new_date {
+                    touched.extend(as_touched(None));
+                }
                 changed.push((index, name.clone()));
             } else if let Some(file) = has_new_date.then(|| as_touched(Some(digest))).flatten() {
                 touched.push(file);
