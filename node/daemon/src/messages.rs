@@ -9,10 +9,10 @@ use p2p_node_cluster::{
 use p2p_node_content::{export::ExportError, import::ImportError, ingest::AddError, inspect::ReadError, pin::PinError};
 use p2p_node_folder::sync::FolderSyncError;
 use p2p_node_net::NetError;
-use p2p_node_platform::shell::command;
+use p2p_node_platform::shell::{command, quote};
 use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
-use p2p_node_vfs::FsError;
+use p2p_node_vfs::{FsError, two_way::CURRENT_SIDE};
 use p2p_protocol::admission::InvalidRotation;
 
 use crate::{
@@ -210,9 +210,11 @@ impl From<FsError> for Error {
             }
             FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists the current conflicts"),
             FsError::NoConflictSide { .. } => Self::not_found(message).hint("pass one of these to --keep"),
-            FsError::SeveralConflictSides { .. } => Self::usage(message).hint(
-                "to keep a copy, specify its path; to keep the file itself, delete the copies with `p2p-node rm`",
-            ),
+            FsError::SeveralConflictSides { machine, .. } => {
+                let own = quote(format!("{machine}{CURRENT_SIDE}").as_ref());
+                Self::usage(message)
+                    .hint(format!("to keep a copy, specify its path; to keep the file itself, pass --keep {own}"))
+            }
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
             FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("use the name without a version"),

@@ -44,7 +44,7 @@ pub use self::{
     commit::{PreparedCommit, TwoWayCommit, TwoWayWishes},
     content::{EntryReader, RepositoryMember, StoredMember},
     groups::database_scraps,
-    resolve::{ConflictChoice, ResolvedConflict},
+    resolve::{CURRENT_SIDE, ConflictChoice, ResolvedConflict},
     stored::STATE_SHARD_BYTES,
 };
 pub(crate) use self::{

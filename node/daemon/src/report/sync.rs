@@ -175,7 +175,8 @@ pub struct ConflictLine {
     pub name: String,
     /// Path of the file inside the folder.
     pub path: String,
-    /// The machine whose version of the file is at `path`. Omitted if unknown.
+    /// The machine whose version of the file is at `path`, as `--keep` takes it. It ends in ` (current)` if a copy is
+    /// from the same machine. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
     /// The other versions of the file, which were saved as conflict copies.

@@ -66,6 +66,9 @@ struct OpenConflict {
     taken: HashSet<String>,
 }
 
+/// Follows a machine's label to select the file itself, if the machine has also written one of its conflict copies.
+pub const CURRENT_SIDE: &str = " (current)";
+
 impl Fs {
     /// Resolves the conflict of the file at `reference`, which may also be a conflict copy or a path inside one. If a
     /// machine has several sides, the reference to a copy selects that one. `seen` holds the roots of the sides that
@@ -107,7 +110,17 @@ impl Fs {
             ConflictChoice::Machine(machine) => {
                 // The file's own path names the whole conflict, unless the user has chosen among the displayed sides.
                 let selected = (named != conflict.name || seen.is_some()).then_some(&*named);
-                let (kept, label) = self.choose_side(&conflict, machine, selected, shown)?;
+                let is_label = conflict.sides.iter().any(|side| side.labels.contains(machine));
+                let (kept, label) = match machine.strip_suffix(CURRENT_SIDE) {
+                    Some(machine) if !is_label => {
+                        let chosen = self.choose_side(&conflict, machine, Some(&conflict.name), shown.clone())?;
+                        if chosen.0.name != conflict.name {
+                            return Err(FsError::Changed(shown));
+                        }
+                        chosen
+                    }
+                    _ => self.choose_side(&conflict, machine, selected, shown)?,
+                };
                 conflict.keep(kept, &mut transaction);
                 (Some(label), Vec::new())
             }

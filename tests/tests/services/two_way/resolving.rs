@@ -62,7 +62,7 @@ async fn either_side_of_a_file_a_database_or_a_repository_is_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn a_machine_that_has_written_both_the_file_and_a_copy_is_ambiguous() {
-    let home = Household::conflicting("put f $m").await;
+    let home = Household::conflicting("put f $m; put g $m").await;
     let copy = home.conflict("f").await.copies.remove(0);
     let machine =
         home.machines.all().find(|machine| crate::machines::label(*machine) == copy.label).expect("its writer");
@@ -71,6 +71,12 @@ async fn a_machine_that_has_written_both_the_file_and_a_copy_is_ambiguous() {
     let refusal = home.resolve(NAS, "f", json!({ "keep": copy.label })).await.expect_err("which one?");
     assert!(refusal.message.contains("several conflicting versions"), "{refusal:?}");
     home.keep(&copy.path, &copy.label).await;
+
+    home.put(machine, "docs/g", "saved once more").await;
+    home.wait_for_file("docs/g", "saved once more").await;
+    let listed = home.conflict("g").await.label.expect("its writer is known");
+    home.resolve(NAS, "g", json!({ "keep": listed })).await.expect("the listed label selects the file");
+    assert_eq!(home.on(NAS).cat("docs/g").await.expect("it stays"), "saved once more");
 }
 
 #[tokio::test(start_paused = true)]

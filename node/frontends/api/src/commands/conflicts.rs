@@ -6,7 +6,7 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{ConflictCopyLine, ConflictLine, ConflictResolution, rfc3339},
 };
-use p2p_node_vfs::two_way::{ConflictChoice, ConflictCopy, FileConflict};
+use p2p_node_vfs::two_way::{CURRENT_SIDE, ConflictChoice, ConflictCopy, FileConflict};
 use p2p_protocol::Cid;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,8 @@ impl ApiCommand for ConflictsRequest {
 }
 
 fn line(FileConflict { name, path, label, copies }: FileConflict) -> ConflictLine {
+    // A label must select its side when it is passed to `--keep`.
+    let label = label.map(|own| if copies.iter().any(|copy| copy.label == own) { own + CURRENT_SIDE } else { own });
     let copy = |ConflictCopy { path, label, seconds }| ConflictCopyLine {
         path: path.join("/"),
         label,

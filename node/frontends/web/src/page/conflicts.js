@@ -114,7 +114,9 @@ async function firstWriter(reference) {
  * @param {FileConflict} conflict
  * @returns {Promise<Choice>}
  */
-async function fileSides({ name, path, label, copies }) {
+async function fileSides({ name, path, label: selector, copies }) {
+  // The page selects a side by its path, so it needs only the machine.
+  const label = copies.find((copy) => `${copy.label} (current)` === selector)?.label ?? selector;
   const { reference: timeline, target, heads: [current] } = await timelineOf({ name });
   // A `target` other than the plain name is tied to one version, so the timeline's reference is used instead.
   const root = target === name ? name : timeline;

@@ -91,7 +91,7 @@ fn rows_have_their_specified_bytes() -> io::Result<()> {
     let keys: Vec<_> = rows.iter().map(|(key, _)| &key[..]).collect();
     assert_eq!(keys, [&b"d\0\0\0\0\0\0\0\x01"[..], b"f\0\0\0\0\0\0\0\x01f", b"h"]);
     assert!(rows[0].1.starts_with(b"\0\x02d_\x02d:") && rows[0].1.ends_with(&[1, 1, 0]));
-    let note = rows[1].1.strip_suffix(&[0, 0]).expect("it has no date and no base");
+    let note = rows[1].1.strip_suffix(&[0, 0, 0]).expect("it has no date, no base and no local bits");
     assert!(old_log().ends_with(note) && rows[2].1.ends_with(b"\x01n\0\0"));
     Ok(())
 }
