@@ -74,9 +74,13 @@ pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> 
     if job.faults.files().iter().any(is_pack) {
         return session.connection.check_faults();
     }
-    // A server may not say that it lacks the right to read a file. Intact packs would then lose their only index, so
-    // that is kept until `conclude` has found that no snapshot needs them.
-    if !session.connection.target.is_disk() && job.ledger().set_aside.iter().any(is_pack) {
+    // A server may not say that it lacks the right to read a file. Intact packs would then lose their only index, so an
+    // index that is not delivered stays until `conclude` has found that no snapshot needs those packs.
+    let aside = job.ledger().set_aside;
+    let is_undelivered_index = |file: &RepositoryFile| {
+        file.part == RepositoryPart::Index && !matches!(session.storage().read(*file, None), Ok(Some(_)))
+    };
+    if !session.connection.target.is_disk() && aside.iter().any(is_pack) && aside.iter().any(is_undelivered_index) {
         return Ok(());
     }
     lock.confirm()?;
