@@ -49,6 +49,12 @@ pub(super) fn may_be_copying(modified: i64) -> bool {
     now.abs_diff(modified.max(0).cast_unsigned()) < UNFINISHED_PATIENCE.as_secs()
 }
 
+/// Returns whether `name` is an editor's swap file. It stays open, and tells the user of another machine that the
+/// document is being edited.
+fn is_swap_file(name: &str) -> bool {
+    name.starts_with('.') && [".swp", ".swo", ".kate-swp"].iter().any(|ending| name.ends_with(ending))
+}
+
 /// One opening of a file that is being copied.
 #[derive(Debug)]
 struct RunningCopy {
@@ -88,7 +94,11 @@ impl RunningCopies {
             let is_open = has_writer.unwrap_or_else(|| lock(&self.unclosed).contains(path));
             let has_begun_anew =
                 saved_size.is_none_or(|saved| status.size < saved) || lock(&self.copies).contains_key(path);
-            is_open && has_begun_anew && !open_files.has_writer(name, status.id) && !is_database(file, &status)
+            is_open
+                && has_begun_anew
+                && !is_swap_file(name)
+                && !open_files.has_writer(name, status.id)
+                && !is_database(file, &status)
         };
         if descriptor.is_none() && !is_hidden_copy() {
             lock(&self.copies).remove(path);
