@@ -1,10 +1,13 @@
 //! Rewrites the parts of a command's references that only the client process can interpret: local paths, and times in
 //! its time zone.
 
-use jiff::ZonedDateTime;
+use jiff::tz::TimeZone;
 use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
 use p2p_node_content::inspect::{DATE_FORMS, Moment};
-use p2p_node_daemon::error::{Error, Result};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    report::timestamp_now,
+};
 use p2p_node_platform::shell;
 use p2p_node_vfs::TypedReference;
 
@@ -16,7 +19,7 @@ use super::{
 
 /// Reads a past date or time in this process's zone.
 pub(super) fn moment(text: &str) -> Result<Moment> {
-    Moment::parse_past(text, &ZonedDateTime::now())
+    Moment::parse_past(text, &timestamp_now().to_zoned_datetime(TimeZone::system()))
         .map_err(|why| Error::usage(why.to_string()).hint(format!("use a date such as {DATE_FORMS}")))
 }
 

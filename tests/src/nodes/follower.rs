@@ -1,11 +1,7 @@
 //! Simulates a user who follows the remedy of a finding exactly and does nothing else. Tests use it to check that each
 //! remedy resolves its finding, and destroys only the data that its text names.
 
-use std::{
-    ffi::OsString,
-    fs,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{ffi::OsString, fs, time::Duration};
 
 use axum::Router;
 use futures::{FutureExt as _, future::LocalBoxFuture};
@@ -16,10 +12,9 @@ use p2p_node::{
         server::{ServerShutdown, serve},
         socket::ApiSocket,
     },
-    cluster::date,
     daemon::health::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
     node::LocalNode,
-    report::{SafetyLevel, rfc3339_in},
+    report::SafetyLevel,
     web::remedies::RemedyStep,
 };
 use p2p_protocol::wire::version::PROTOCOL;
@@ -310,15 +305,6 @@ impl<'a> Follower<'a> {
             let (_, value) = value.ok_or_else(|| Failure::undecided(format!("what is {blank} in {command}?")))?;
             let at = command.arguments.iter().rposition(|argument| argument.ends_with(blank)).expect("it is there");
             arguments[at].replace_range(command.arguments[at].len() - blank.len().., value);
-        }
-        // The command line reads the real date, and the nodes may have a simulated one.
-        let second = Duration::from_secs(1);
-        if let [.., option, moment] = &mut arguments[..]
-            && option == "--before"
-            && moment == "now"
-            && date::since_epoch().abs_diff(UNIX_EPOCH.elapsed().expect("a later date")) > second
-        {
-            *moment = rfc3339_in(second);
         }
         // A person would type the recovery code at the prompt.
         if matches!(&arguments[..], [first, second, ..] if first == "network" && (second == "rotate" || second == "forget"))

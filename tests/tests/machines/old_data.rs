@@ -149,7 +149,8 @@ fn files_with_earlier_cuts_are_not_sent_again() -> Result<(), String> {
     let nas = capture.machine("nas").start();
     let bytes = |field: &str| nas.status()[field].as_u64().expect("a number");
     let before = bytes("bytes");
-    assert!(capture.namespace.shell("touch /srv/fixture/nas-Work/large").0);
+    // This changes only the ctime, which makes the daemon read the file again.
+    assert!(capture.namespace.shell("cd /srv/fixture/nas-Work; touch -r large large").0);
     let synced = nas.json(["sync", "--two-way", "/srv/fixture/nas-Work"]);
     assert_eq!((text(&synced["state"]).as_str(), synced["conflicts"].as_u64()), ("in_step", Some(1)));
     assert!(bytes("bytes") < before + 20_000, "{} after {before}", bytes("bytes"));

@@ -95,7 +95,11 @@ fn wrong_clocks() -> Result<(), String> {
     for (reference, content) in
         [("docs", "2030-05-05 15"), ("docs@1", "2030-05-03 1"), ("docs@2030-05-03", "2030-05-03 3")]
     {
-        assert_eq!(node.run(["cat", &format!("{reference}/file")]).ok().text(), content);
+        // The command has the daemon's clock, because it refuses a date in its future.
+        let mut cat = node.command(["cat", &format!("{reference}/file")]);
+        cat.env("LD_PRELOAD", &library).env("FAKETIME", "@2030-05-05 12:00:00");
+        cat.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
+        assert_eq!(p2p_tests::process::CommandOutput::run(cat).ok().text(), content);
     }
     assert_eq!(node.json_lines(["ls"]).len(), 1, "snapshots are not listed");
     Ok(())

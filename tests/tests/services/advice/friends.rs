@@ -189,7 +189,9 @@ fn a_rewind_undoes_the_deletion_of_everything_after_31_days() {
         // A date after the deletions brings back only the key and the configuration, and frees nothing.
         let late = report(&mut keeper, &format!("friend rewind neighbours {}", rfc3339_in(Duration::ZERO))).await;
         assert_eq!(late["restored_files"], 2);
-        assert_refused(&mut keeper, &format!("friend rewind neighbours {}", rfc3339_in(DAY)), "has not changed").await;
+        assert_refused(&mut keeper, &format!("friend rewind neighbours {}", rfc3339_in(DAY)), "in the future").await;
+        sleep(MOMENT).await;
+        assert_refused(&mut keeper, "friend rewind neighbours now", "has not changed").await;
         pass_days(date, 1).await;
         user(&mut keeper, NAS).filling("DATE", before).cure(FindingKind::FriendDeleted).await;
         assert_eq!(files_below(&repository.join("snapshots")).len(), 1, "the later snapshot is set aside");
