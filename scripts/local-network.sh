@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs a network on this machine and checks each mechanism: Kademlia, mDNS, placement, gossip, repair after the loss of
-# the node that added the files, and a second site.
+# Runs a network on this machine and checks each mechanism: Kademlia, mDNS, gossip, placement, a lookup, repair after
+# the loss of the node that added the files, and a second site.
 #
 # Needs bash 5, coreutils, findutils, diffutils and Rust. The mDNS step also needs `unshare` and `ip`.
 # Cleans up unless --keep is given.
@@ -217,7 +217,7 @@ start_node() {
     # The join code is passed in the environment, because an argument would expose it in the process list. The repair
     # delay is shortened from its default of 15 minutes.
     P2P_NODE_JOIN=$code nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 \
-        --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json "${@:3}" \
+        --label "node $index" --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json "${@:3}" \
         >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
     pids[index]=$!
     disown
@@ -298,6 +298,22 @@ show_placement() {
     result Placement "$placed of ${#chunks[@]} chunks are on exactly their $copies closest peers, by XOR distance"
 }
 
+# Prints the holders that `dht` finds, after checking its distances against the keys that this script has computed.
+show_lookup() {
+    local asker=$((count - 1)) lookup asked rows='' rank index distance
+    local row='"label":"node ([0-9]+)","distance":"([0-9a-f]+)","holds":([a-z]+)(.*)'
+    lookup=$(node "$asker" dht --json -- "$cid") || fail "dht: exit code $?: $lookup"
+    asked=$(grep -o '"answered":' <<<"$lookup" | wc -l)
+    for ((rank = 0; rank < copies; rank++)); do
+        [[ $lookup =~ $row ]] || fail "dht found only $rank peers"
+        index=${BASH_REMATCH[1]} distance=${BASH_REMATCH[2]} lookup=${BASH_REMATCH[4]}
+        [[ ${BASH_REMATCH[3]} == true ]] || fail "dht says that node $index does not hold the root chunk"
+        ((16#${distance:0:15} == (${chunk_keys[$cid]} ^ peer_keys[index]))) || fail "dht has a wrong distance"
+        rows+=$(printf '\n%13snode %s, at distance %s…, holds it' '' "$index" "${distance:0:8}")
+    done
+    result Lookup "\`p2p-node dht CID\` on node $asker asked $asked peers; the closest to the root chunk are:$rows"
+}
+
 # Sets $get_seconds.
 show_loss() {
     kill -9 "${pids[0]}"
@@ -359,6 +375,7 @@ show_mdns
 add_files
 show_gossip
 show_placement
+show_lookup
 show_loss
 for index in "${!pids[@]}"; do
     has_entry "$index" || fail "node $index no longer lists the entry"

@@ -19,6 +19,7 @@ Soak tests (default: all):
   longest       simulated years, each fault of a backup, and more browsers; needs root; ignores --seed and --minutes
   clients       the current versions of nextcloudcmd, restic and rclone; needs root; ignores --seed and --minutes
   upgrade       upgrades a household from the last release, which it builds; ignores --seed and --minutes
+  library       builds and runs a new crate that depends on the library; ignores --seed and --minutes
   fuzz          fuzzes every decoder; needs a nightly toolchain and cargo-fuzz
   systems       the release files under Wine and qemu, as scripts/platforms.sh runs them; ignores --seed and --minutes
 TEXT
@@ -43,12 +44,12 @@ while (($# > 0)); do
         printf -v "${1#--}" %s "$2"
         shift
         ;;
-    model | simulator | properties | chaos | longest | clients | upgrade | fuzz | systems) trials+=("$1") ;;
+    model | simulator | properties | chaos | longest | clients | upgrade | library | fuzz | systems) trials+=("$1") ;;
     *) refuse "there is no soak test or option $1; see --help" ;;
     esac
     shift
 done
-((${#trials[@]} > 0)) || trials=(model simulator properties chaos longest clients upgrade fuzz systems)
+((${#trials[@]} > 0)) || trials=(model simulator properties chaos longest clients upgrade library fuzz systems)
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 
 trial_model() {
@@ -84,6 +85,10 @@ trial_clients() {
 
 trial_upgrade() {
     scripts/upgrade.sh
+}
+
+trial_library() {
+    scripts/dependent-crate.sh
 }
 
 trial_fuzz() {

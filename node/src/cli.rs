@@ -31,6 +31,7 @@ mod conflicts;
 mod connect;
 mod copies;
 mod daemon;
+mod dht;
 mod diff;
 mod drain;
 mod edit;
@@ -208,7 +209,8 @@ fn dispatch(
             starting::wait(&client, global).await?;
         }
         typed::rewrite(&mut command, global).await?;
-        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
+        let shows_network =
+            matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_) | CliCommand::Dht(_));
         let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
         output.stops_when_closed = only_lists(&command);
         let outcome = match command {
@@ -239,6 +241,7 @@ fn dispatch(
             CliCommand::Drain(arguments) => drain::run(arguments, &client()?, &mut output).await,
             CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
             CliCommand::Peers(arguments) => peers::run(arguments, &client()?, &mut output).await,
+            CliCommand::Dht(arguments) => dht::run(arguments, &client()?, &mut output).await,
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, global, &mut output).await,

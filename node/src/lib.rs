@@ -1,7 +1,7 @@
 //! An embeddable peer-to-peer store: content added on one machine is kept on several and can be read on all.
 //!
-//! [`Node::start`] joins the network of a data directory, or creates a private network. [`Node::add`], [`Node::read`],
-//! [`Node::get`], [`Node::remove`] and [`Node::watch`] mirror the command line, and [`Node::stop`] shuts the node down.
+//! [`Node::start`] joins a network or creates a private one, and [`Node::stop`] shuts the node down. The other methods
+//! of [`Node`] mirror the command line.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,9 +15,9 @@
 //! # }
 //! ```
 //!
-//! `examples/embed.rs` is a complete program. Only the items in the crate root are public API. The modules are
-//! internals of `p2p-node`, may change, and are documented for contributors.
-//! `docs/dev/architecture.md` has their layers.
+//! `docs/fleet/library.md` shows how to depend on this crate, and `examples/` has two complete programs. Only the items
+//! in the crate root are public API. The modules are internals of `p2p-node`, may change, and are documented for
+//! contributors. `docs/dev/architecture.md` has their layers.
 
 #[cfg_attr(docsrs, doc(hidden))]
 pub mod cli;
@@ -51,7 +51,15 @@ pub use p2p_node_web as web;
 pub use self::{
     error::{Error, Kind},
     library::Node,
-    node::NodeError,
-    report::{AddOptions, Added, Changed, Got, Update},
-    settings::Settings,
+    node::{NodeError, ReadyInfo},
+    report::{
+        AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, ClosePeer, ConfirmedCopies, DirectoryLine,
+        Encryption, EntryKind, Got, LabelledPeer, Lookup, OtherVersion, PeerLine, QueriedPeer, RoutingBucket,
+        RoutingTable, SkippedFile, Update,
+    },
+    settings::{MachineRole, Settings},
 };
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/fleet/library.md")]
+struct LibraryPage;

@@ -9,7 +9,12 @@ use p2p_node_api::{
         ApiCommand, CommandContext, CommandHandler as _, RequestContent, ResponseStream,
         add::{AddRequest, AddStreamRequest},
         cat::CatRequest,
+        connect::ConnectRequest,
+        dht::{LookupRequest, RoutingTableRequest},
         get::GetRequest,
+        ls::{LsInsideRequest, LsRequest},
+        network::CodeRequest,
+        peers::PeersRequest,
         rm::RmRequest,
         watch::WatchRequest,
     },
@@ -18,18 +23,20 @@ use p2p_node_api::{
 use p2p_node_daemon::{
     error::{Error, Result},
     node::{LocalNode, NodeError, ReadyInfo},
-    report::{AddOptions, Added, Changed, Got, Update},
+    report::{AddOptions, Added, CatalogueLine, Changed, DirectoryLine, Got, Lookup, PeerLine, RoutingTable, Update},
     settings::Settings,
 };
 use tokio::{io::AsyncRead, sync::watch};
 
 /// Handle to a running node. Cheap to clone.
-#[derive(Clone, Debug, derive_more::Deref)]
+#[derive(Clone, Debug)]
 #[cfg_attr(feature = "simulated", derive(derive_more::From))]
 pub struct Node(LocalNode);
 
 impl Node {
-    /// Opens the data directory, joins its network and starts serving.
+    /// Opens the data directory and starts serving. The node joins the network that [`Settings::join`] or
+    /// [`Settings::join_open`] has set, or else the data directory's, or else it creates a private one. It connects to
+    /// other machines in the background.
     ///
     /// # Errors
     /// The data directory is in use or unreadable, an address cannot be bound, or [`Settings::ephemeral`] is set for
@@ -38,7 +45,7 @@ impl Node {
         LocalNode::start(settings).await.map(Self)
     }
 
-    /// Returns the details for the `ready` line.
+    /// Returns this node's peer id, addresses and network.
     pub fn ready(&self) -> ReadyInfo {
         self.0.ready()
     }
@@ -49,6 +56,77 @@ impl Node {
     /// The store's last writes fail or take too long.
     pub async fn stop(&self) -> Result<(), NodeError> {
         self.0.stop().await
+    }
+
+    /// Returns the code with which others can [join](Settings::join) this node's network. Treat it as a password.
+    ///
+    /// # Errors
+    /// The network is open.
+    pub async fn join_code(&self) -> Result<String> {
+        Ok(self.run_single(CodeRequest {}, None).await?.code)
+    }
+
+    /// Connects to a machine of this node's network at an address such as `/ip4/192.0.2.1/tcp/4242`, and returns its
+    /// peer id. The other machines are then found through it.
+    ///
+    /// # Errors
+    /// The address is invalid or unreachable, or its machine belongs to another network.
+    pub async fn connect(&self, address: &str) -> Result<String> {
+        self.run_single(ConnectRequest { address: address.to_owned() }, None).await
+    }
+
+    /// Waits, without a time limit, until `count` other machines that store copies are connected. Cancel-safe.
+    ///
+    /// # Errors
+    /// The node is stopping.
+    pub async fn wait_for_peers(&self, count: usize) -> Result<()> {
+        if self.0.status().storing_peers_connected(count).await {
+            Ok(())
+        } else {
+            Err(Error::failed("The node is stopping"))
+        }
+    }
+
+    /// Lists the connected machines.
+    ///
+    /// # Errors
+    /// The node is stopping.
+    pub async fn peers(&self) -> Result<Vec<PeerLine>> {
+        self.run_command(PeersRequest {}, None).await?.try_collect().await
+    }
+
+    /// Returns this node's Kademlia routing table.
+    ///
+    /// # Errors
+    /// The node is stopping.
+    pub async fn routing_table(&self) -> Result<RoutingTable> {
+        self.run_single(RoutingTableRequest {}, None).await
+    }
+
+    /// Runs a Kademlia lookup for the root chunk of `reference`, and returns the closest machines. A CID need not be
+    /// stored anywhere.
+    ///
+    /// # Errors
+    /// The name or the path does not exist.
+    pub async fn look_up(&self, reference: &str) -> Result<Lookup> {
+        self.run_single(LookupRequest { reference: reference.to_owned() }, None).await
+    }
+
+    /// Lists the current version of every file and folder that is stored in the network, with or without a name.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub async fn names(&self) -> Result<Vec<CatalogueLine>> {
+        self.run_command(LsRequest {}, None).await?.try_collect().await
+    }
+
+    /// Lists the entries of a stored folder by name. A file is listed as its only entry.
+    ///
+    /// # Errors
+    /// The reference does not exist, or no reachable peer has the folder.
+    pub async fn list(&self, reference: &str) -> Result<Vec<DirectoryLine>> {
+        let request = LsInsideRequest { reference: reference.to_owned(), fresh: false };
+        self.run_command(request, None).await?.try_collect().await
     }
 
     /// Adds `content` as one file. Returns once each chunk is on disk on as many peers as `options` request and the
@@ -122,7 +200,7 @@ impl Node {
         content: Option<RequestContent>,
     ) -> Result<ResponseStream<V::Answer>> {
         let call = CommandContext { progress: watch::channel(Default::default()).0, content };
-        self.handle_command(command, call).await
+        self.0.handle_command(command, call).await
     }
 
     async fn run_single<V: ApiCommand>(&self, command: V, content: Option<RequestContent>) -> Result<V::Answer> {

@@ -75,9 +75,23 @@ impl fmt::Debug for Key {
     }
 }
 
+/// Formats all 256 bits in hexadecimal.
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
 /// XOR distance between two keys, ordered as a big-endian number.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Distance(pub [u8; 32]);
+
+/// Formats all 256 bits in hexadecimal.
+impl fmt::Display for Distance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Key(self.0).fmt(f)
+    }
+}
 
 /// Compares two 256-bit big-endian numbers. The first 64 bits are compared separately because hashes nearly always
 /// differ there, which saves a call to `memcmp`.

@@ -124,12 +124,34 @@ impl Inspect {
     pub async fn resolve(&self, reference: &str) -> Result<ResolvedNode> {
         let reference = self.normalise(reference);
         let (reference, key) = resolve::split_key(&reference);
-        let reference = &*reference;
-        let target = match self.machine_reading(reference) {
-            Some(reading) if !self.has_first_component(reference).await? => self.find_target(&reading).await?,
-            _ => self.find_target(reference).await?,
-        };
-        self.open(reference, target, key).await
+        let target = self.find_machine_or_name(&reference).await?;
+        self.open(&reference, target, key).await
+    }
+
+    /// Returns the CID under which the root chunk of `reference` is stored. Unless the reference has a path, nothing is
+    /// fetched or decrypted, so the chunk need not exist. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`resolve`](Self::resolve) does.
+    #[boxed]
+    pub async fn root_chunk(&self, reference: &str) -> Result<Cid> {
+        let reference = self.normalise(reference);
+        let (reference, key) = resolve::split_key(&reference);
+        let target = self.find_machine_or_name(&reference).await?;
+        if target.path.is_empty() {
+            return Ok(target.root);
+        }
+        let found = self.open(&reference, target, key).await?;
+        Ok(found.source.stored_cid(*found.chunk.cid()))
+    }
+
+    /// Reads the first component of a reference as a machine's label, unless it is a stored name too.
+    async fn find_machine_or_name(&self, reference: &str) -> Result<resolve::ReferenceTarget> {
+        match self.machine_reading(reference) {
+            Some(reading) if !self.has_first_component(reference).await? => self.find_target(&reading).await,
+            _ => self.find_target(reference).await,
+        }
     }
 
     /// Looks a reference up in the catalogue. An unknown name is retried after the first catalogue sync, and then as

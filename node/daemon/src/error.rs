@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The class of an error. It determines the exit code and `error.kind` in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Kind {
     /// Any other cause: exit code 1.
     Failed,
@@ -42,6 +43,7 @@ impl Kind {
 
 /// A user-facing error. `message` consists of whole sentences, without a final newline.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Error {
     /// The class of the error, which determines the exit code.
     pub kind: Kind,
@@ -114,8 +116,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A refusal that the command line or the dashboard presents to the user as a question.
 ///
-/// [`Error`] is part of the stable library API, so no field can be added to mark such refusals. Instead, each variant
-/// has a unique hint text, by which this type recognises the error.
+/// Each variant has a unique hint text, by which this type recognises the error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FollowUp {

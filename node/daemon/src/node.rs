@@ -103,6 +103,7 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An error from starting or stopping a node.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum NodeError {
     /// The data directory does not exist and cannot be created.
     #[error("cannot create the data directory {}: {why}", path.display())]
@@ -246,7 +247,7 @@ struct NodeInner {
 }
 
 /// Interval between root announcements: twice within the 24 h or more that provider records live (libp2p kad-dht spec).
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(12 * 60 * 60);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_hours(12);
 /// Pause between two roots, because a peer accepts at most 100 DHT requests per second.
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(20);
 
@@ -261,6 +262,7 @@ pub struct ExpectedPeers {
 
 /// The details that a daemon prints once it is ready.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ReadyInfo {
     /// This node's peer id.
     pub peer_id: String,

@@ -5,9 +5,10 @@
 
 mod access;
 mod backups;
+mod build;
+mod dht;
 mod erase;
 mod friends;
-mod got;
 mod household;
 mod names;
 mod network;
@@ -32,6 +33,8 @@ pub use self::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupQuota, BackupRestoreLine, BackupRunReport,
         BackupState, BackupVerifyReport,
     },
+    build::display_name,
+    dht::{ClosePeer, Lookup, QueriedPeer, RoutingBucket, RoutingTable},
     erase::{EraseReport, ErasureLine, ErasureRequestLine, ErasureWait, ErasureWaitLine},
     friends::{FriendLine, FriendOfferReport, FriendRelayReport, FriendRemoveReport, FriendRewindReport, FriendState},
     household::{
@@ -161,6 +164,7 @@ pub struct AddOptions {
 
 /// Requested and confirmed numbers of copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ConfirmedCopies {
     /// Number of copies requested.
     pub wanted: u8,
@@ -170,6 +174,7 @@ pub struct ConfirmedCopies {
 
 /// Output of `add --json` and `import --json`: one line per path or root.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Added {
     /// CID of the content.
     pub cid: String,
@@ -214,19 +219,12 @@ pub struct Added {
 
 /// A path that `add` could not read, or that `get` could not write unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SkippedFile {
     /// The path, in the form that you would type it.
     pub path: String,
     /// Human-readable reason.
     pub reason: String,
-}
-
-impl SkippedFile {
-    /// Converts from the service's type.
-    pub fn of(skipped: p2p_node_util::io_reason::SkippedEntry) -> Self {
-        let p2p_node_util::io_reason::SkippedEntry { path, reason, .. } = skipped;
-        Self { path, reason }
-    }
 }
 
 /// Progress of a command such as `add` or `get`. Except for `pending_bytes`, the counters never decrease.
@@ -262,6 +260,7 @@ impl ProgressReport {
 
 /// Output of `get --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Got {
     /// CID of the downloaded content. For a path inside a directory, the CID at that path.
     pub cid: String,
@@ -421,6 +420,7 @@ pub struct LocalChunk {
 
 /// Output of `peers --json`: one line per connected machine.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PeerLine {
     /// The machine's peer id.
     pub peer_id: String,
@@ -442,6 +442,7 @@ pub struct PeerLine {
 
 /// Output of `ls --json`: one line per entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct CatalogueLine {
     /// The entry's name, or its label if it is unnamed.
     pub name: String,
@@ -511,6 +512,7 @@ pub struct UnpinReport {
 
 /// Output of `ls REF --json`: one line per directory entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct DirectoryLine {
     /// The entry's name.
     pub name: String,
@@ -527,6 +529,7 @@ pub struct DirectoryLine {
 
 /// Output of `watch --json`: one line per update.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Update {
     /// `added`, `updated` or `removed`.
     pub event: String,
@@ -551,6 +554,7 @@ pub struct Update {
 
 /// Output of `rm --json`, `restore --json`, `mv --json` and `mkdir --json`: one line per entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Changed {
     /// CID of the content.
     pub cid: String,

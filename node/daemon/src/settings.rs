@@ -65,6 +65,24 @@ impl Settings {
         Ok(Self { data_dir, ..default_settings() })
     }
 
+    /// Makes the node join the private network of a join code, as `daemon --join` does. The code contains addresses of
+    /// the machine that made it.
+    ///
+    /// # Errors
+    /// `code` is not a join code.
+    pub fn join(self, code: &str) -> Result<Self> {
+        Ok(Self { network: admission(None, Some(code)).map_err(Error::usage)?, ..self })
+    }
+
+    /// Makes the node join the open network `name`, as `daemon --network` does. Anybody who can reach one of its
+    /// machines can read and add files. Peers are found through mDNS and [`bootstrap`](Self::bootstrap).
+    ///
+    /// # Errors
+    /// `name` is not the name of a network.
+    pub fn join_open(self, name: &str) -> Result<Self> {
+        Ok(Self { network: admission(Some(name), None).map_err(Error::usage)?, ..self })
+    }
+
     /// Loads settings from `options`, then the environment (read through `variable`), then the file. The file is
     /// `config`, which must exist, or else an optional `config.toml` in `data_dir`.
     ///

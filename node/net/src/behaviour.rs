@@ -23,12 +23,11 @@ use super::{
     NetError, NetTuning, SwarmScope,
     address_limit::AddressLimit,
     bounded_identify::BoundedIdentify,
-    dht::Dht,
+    kademlia::KadBehaviour,
     mdns::MdnsThread,
     ping::OnDemandPing,
     protocol_name,
     providers::{ProviderStore, RECORD_TTL},
-    rate_limit::RateLimitedBehaviour,
     reachability,
     unsolicited::UnsolicitedTracker,
 };
@@ -42,11 +41,6 @@ pub(super) const MAX_GOSSIP_BYTES: usize = 64 * 1024;
 /// An effectively infinite duration that can be added to an `Instant`.
 pub(super) const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Rate limit for Kademlia messages per connection. It allows a response for each of this node's concurrent lookups,
-/// and more requests than an honest peer sends.
-const KAD_BURST: u32 = 1000;
-const KAD_PER_SECOND: u32 = 100;
-
 /// All protocols of the swarm.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
@@ -59,7 +53,7 @@ pub(super) struct Behaviour {
     pub hole_punch: dcutr::Behaviour,
     pub identify: BoundedIdentify,
     pub ping: OnDemandPing,
-    pub kad: RateLimitedBehaviour<kad::Behaviour<ProviderStore>>,
+    pub kad: KadBehaviour,
     pub gossipsub: gossipsub::Behaviour,
     pub streams: libp2p_stream::Behaviour,
     pub mdns4: Toggle<MdnsThread>,
@@ -86,7 +80,7 @@ impl Behaviour {
             hole_punch: dcutr::Behaviour::new(local),
             identify: BoundedIdentify::new(identify(keypair, network)),
             ping: OnDemandPing::default(),
-            kad: RateLimitedBehaviour::new(kademlia(local, network, tuning)?, KAD_BURST, KAD_PER_SECOND, Dht::trim),
+            kad: KadBehaviour::new(kademlia(local, network, tuning)?),
             gossipsub: gossip(network)?,
             streams: libp2p_stream::Behaviour::new(),
             mdns4: start_mdns(local, mdns, false).into(),

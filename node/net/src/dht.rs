@@ -2,7 +2,7 @@
 //! and Mazières, 2002; libp2p kad-dht spec).
 //!
 //! A closest-peers lookup never returns this node. If this node knows every peer of the network, the lookup is answered
-//! locally, without any query.
+//! locally, without any query, unless it is traced.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,12 +15,12 @@ use libp2p::{
 };
 use p2p_protocol::{addresses::ROUTING_BUDGET, reachability::is_global};
 
-use super::{NetError, NetReply, address, providers::ProviderStore};
+use super::{
+    MAX_CLOSEST_PEERS, NetError, NetReply, TracedLookup, address, kademlia::KadBehaviour, providers::ProviderStore,
+};
 
 /// Maximum concurrent lookups. Each holds a few KiB and queries about twenty peers (a guess).
 const MAX_LOOKUPS: usize = 256;
-/// Maximum number of peers that a lookup returns: Kademlia's k.
-const MAX_RESULTS: usize = 20;
 /// Maximum peers from one subnet (IPv4 /24, IPv6 /48) in a k-bucket of 64 entries. An attacker can generate peer ids
 /// freely but rarely controls many subnets, and so cannot fill the buckets. A full-mesh network on a single subnet
 /// stays below this limit.
@@ -28,11 +28,12 @@ const MAX_PER_SUBNET: usize = 48;
 /// Maximum providers returned per key.
 const MAX_PROVIDERS: usize = 64;
 
-type Kademlia = kad::Behaviour<ProviderStore>;
+pub(super) type Kademlia = kad::Behaviour<ProviderStore>;
 
 #[derive(Debug)]
 enum DhtQuery {
     Closest(NetReply<Vec<PeerId>>),
+    Traced(NetReply<TracedLookup>),
     Provide(NetReply<()>),
     Providers {
         found: BTreeSet<PeerId>,
@@ -78,11 +79,27 @@ impl Dht {
             let mut ranked: Vec<_> =
                 peers.into_iter().map(|peer| (kad::KBucketKey::from(peer).distance(&target), peer)).collect();
             ranked.sort_unstable();
-            let _ = reply.send(Ok(ranked.into_iter().take(MAX_RESULTS).map(|(_, peer)| peer).collect()));
+            let _ = reply.send(Ok(ranked.into_iter().take(MAX_CLOSEST_PEERS).map(|(_, peer)| peer).collect()));
         } else if let Some(reply) = self.check_capacity(reply) {
             let id = kad.get_closest_peers(preimage);
             self.lookups.insert(id, DhtQuery::Closest(reply));
         }
+    }
+
+    /// Like [`closest`](Self::closest), but always queries the network, and also reports whom it has asked.
+    pub fn trace(&mut self, kad: &mut KadBehaviour, preimage: Vec<u8>, reply: NetReply<TracedLookup>) {
+        if let Some(reply) = self.check_capacity(reply) {
+            self.lookups.insert(kad.start_traced(preimage), DhtQuery::Traced(reply));
+        }
+    }
+
+    /// Lists the peers in the routing table.
+    pub fn routing_table(kad: &mut Kademlia) -> Vec<PeerId> {
+        let mut peers = Vec::new();
+        for bucket in kad.kbuckets() {
+            peers.extend(bucket.iter().map(|entry| *entry.node.key.preimage()));
+        }
+        peers
     }
 
     /// Announces this node as a provider of `key`.
@@ -121,7 +138,7 @@ impl Dht {
     }
 
     /// Handles a Kademlia event.
-    pub fn on_event(&mut self, kad: &mut Kademlia, event: kad::Event) -> LookupProgress {
+    pub fn on_event(&mut self, kad: &mut KadBehaviour, event: kad::Event) -> LookupProgress {
         let mut found = LookupProgress::default();
         let kad::Event::OutboundQueryProgressed { id, result, step, .. } = event else { return found };
         match result {
@@ -131,16 +148,17 @@ impl Dht {
                     // A lookup that timed out still returns the peers that it has found.
                     Err(kad::GetClosestPeersError::Timeout { peers, .. }) => peers,
                 };
-                let nearest: Vec<_> =
-                    peers.iter().map(|peer| peer.peer_id).filter(|peer| *peer != self.local).collect();
+                let others = peers.iter().map(|peer| peer.peer_id).filter(|peer| *peer != self.local);
+                let closest = others.take(MAX_CLOSEST_PEERS).collect();
                 found.peers = peers
                     .into_iter()
                     .filter(|peer| peer.peer_id != self.local)
                     .map(|peer| (peer.peer_id, address::usable(peer.addrs, true)))
                     .collect();
                 match self.lookups.remove(&id) {
-                    Some(DhtQuery::Closest(reply)) => {
-                        drop(reply.send(Ok(nearest.into_iter().take(MAX_RESULTS).collect())))
+                    Some(DhtQuery::Closest(reply)) => drop(reply.send(Ok(closest))),
+                    Some(DhtQuery::Traced(reply)) => {
+                        drop(reply.send(Ok(TracedLookup { asked: kad.take_trace(id), closest })));
                     }
                     Some(DhtQuery::Discovery) => found.discovery_done = true,
                     _ => {}

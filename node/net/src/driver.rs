@@ -212,6 +212,8 @@ impl SwarmLoop {
                 let all_peers = self.is_complete().then(|| self.peers.connected().copied().collect());
                 self.dht.closest(&mut self.swarm.behaviour_mut().kad, preimage, all_peers, reply);
             }
+            NetCommand::TraceLookup { preimage, reply } => self.dht.trace(&mut behaviour.kad, preimage, reply),
+            NetCommand::RoutingTable { reply } => drop(reply.send(Ok(Dht::routing_table(&mut behaviour.kad)))),
             NetCommand::Provide { key, reply } => self.dht.provide(&mut behaviour.kad, &key, reply),
             NetCommand::Providers { key, reply } => self.dht.providers(&mut behaviour.kad, &key, reply),
             NetCommand::OpenStream { peer, protocol, reply } => {

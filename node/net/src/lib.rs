@@ -21,6 +21,7 @@ mod discovery;
 pub mod driver;
 mod gossip;
 mod handshake_limit;
+mod kademlia;
 mod listen;
 pub mod liveness;
 mod mapped_muxer;
@@ -190,6 +191,27 @@ pub type Stream = Box<dyn StreamIo>;
 /// Capacity of the driver's command queue: enough that a burst does not block the services (a guess).
 pub const COMMAND_QUEUE_LEN: usize = 256;
 
+/// Maximum number of peers that a lookup returns: Kademlia's k.
+pub const MAX_CLOSEST_PEERS: usize = 20;
+
+/// The course and the result of a Kademlia lookup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TracedLookup {
+    /// The peers that were sent a request, roughly in that order. Peers that could not be dialled are missing.
+    pub asked: Vec<AskedPeer>,
+    /// The nearest of the peers that have answered, nearest first.
+    pub closest: Vec<PeerId>,
+}
+
+/// A peer that a lookup has sent a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AskedPeer {
+    /// The peer.
+    pub peer: PeerId,
+    /// Whether it answered before the lookup ended.
+    pub has_answered: bool,
+}
+
 /// An identified peer of this network that is or recently was connected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
@@ -289,7 +311,7 @@ pub type InboundStream = (PeerId, Stream);
 type NetReply<T> = oneshot::Sender<Result<T, NetError>>;
 
 /// A request to the driver or the simulated network.
-#[allow(missing_docs)] // Each variant's comment covers its fields.
+#[expect(missing_docs, reason = "each variant's comment covers its fields")]
 pub enum NetCommand {
     /// Dials an address. Replies once the peer is identified as a member.
     Dial { address: Multiaddr, source: PeerSource, reply: NetReply<PeerId> },
@@ -297,6 +319,10 @@ pub enum NetCommand {
     DialPeer { peer: PeerId, reply: NetReply<PeerId> },
     /// Looks up at most 20 peers nearest to SHA-256(`preimage`), excluding this node.
     ClosestPeers { preimage: Vec<u8>, reply: NetReply<Vec<PeerId>> },
+    /// Like `ClosestPeers`, but always queries the network, and also reports whom it has asked.
+    TraceLookup { preimage: Vec<u8>, reply: NetReply<TracedLookup> },
+    /// Lists the peers in the Kademlia routing table.
+    RoutingTable { reply: NetReply<Vec<PeerId>> },
     /// Stores a Kademlia provider record that announces this node as a provider of `key`, the root of a DAG.
     Provide { key: Vec<u8>, reply: NetReply<()> },
     /// Looks up the providers of `key`, the root of a DAG.
@@ -415,6 +441,16 @@ impl Network {
     /// Returns at most 20 peers nearest to SHA-256(`preimage`), nearest first, excluding this node.
     pub async fn closest_peers(&self, preimage: Vec<u8>) -> Result<Vec<PeerId>, NetError> {
         self.timed_request(|reply| NetCommand::ClosestPeers { preimage, reply }).await
+    }
+
+    /// Like [`closest_peers`](Self::closest_peers), but queries the network even if this node knows all of it.
+    pub async fn trace_lookup(&self, preimage: Vec<u8>) -> Result<TracedLookup, NetError> {
+        self.timed_request(|reply| NetCommand::TraceLookup { preimage, reply }).await
+    }
+
+    /// Lists the peers in the Kademlia routing table, which keeps peers that have disconnected.
+    pub async fn routing_table(&self) -> Result<Vec<PeerId>, NetError> {
+        self.request(|reply| NetCommand::RoutingTable { reply }).await
     }
 
     /// Announces this node in the DHT as a provider of `key`, the root of a DAG.

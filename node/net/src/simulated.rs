@@ -350,20 +350,20 @@ impl SimulatedNetwork {
                 });
             }
             NetCommand::ClosestPeers { preimage, reply } => {
-                let key = Key(Sha256::digest(&preimage).into());
-                let mut state = self.lock();
-                let online = state.nodes.keys().filter(|peer| **peer != local && !state.offline.contains(peer));
-                let mut peers: Vec<_> = online.copied().collect();
-                peers.sort_by_key(|peer| Key::from(peer).distance(&key));
-                peers.truncate(20);
-                state.lookups += 1;
-                let delay = state.link.latency * 4;
-                drop(state);
+                let lookup = self.look_up(local, &preimage);
                 spawn_while_alive(alive, async move {
-                    sleep(delay).await;
-                    let _ = reply.send(Ok(peers));
+                    let _ = reply.send(Ok(lookup.await));
                 });
             }
+            NetCommand::TraceLookup { preimage, reply } => {
+                let lookup = self.look_up(local, &preimage);
+                spawn_while_alive(alive, async move {
+                    let closest = lookup.await;
+                    let asked = closest.iter().map(|&peer| crate::AskedPeer { peer, has_answered: true }).collect();
+                    let _ = reply.send(Ok(crate::TracedLookup { asked, closest }));
+                });
+            }
+            NetCommand::RoutingTable { reply } => drop(reply.send(Ok(self.online_peers(local)))),
             NetCommand::Provide { key, reply } => {
                 if let Some(node) = self.lock().nodes.get_mut(&local) {
                     node.provides.insert(key);
@@ -418,6 +418,26 @@ impl SimulatedNetwork {
                     node.dialled = members.into_iter().map(|(peer, _)| peer).collect();
                 }
             }
+        }
+    }
+
+    fn online_peers(&self, local: PeerId) -> Vec<PeerId> {
+        let state = self.lock();
+        state.nodes.keys().filter(|peer| **peer != local && !state.offline.contains(peer)).copied().collect()
+    }
+
+    /// Finds the peers that are nearest now, and returns them after two round trips.
+    fn look_up(&self, local: PeerId, preimage: &[u8]) -> impl Future<Output = Vec<PeerId>> + use<> {
+        let key = Key::of(preimage);
+        let mut peers = self.online_peers(local);
+        peers.sort_by_key(|peer| Key::from(peer).distance(&key));
+        peers.truncate(crate::MAX_CLOSEST_PEERS);
+        let mut state = self.lock();
+        state.lookups += 1;
+        let delay = state.link.latency * 4;
+        async move {
+            sleep(delay).await;
+            peers
         }
     }
 

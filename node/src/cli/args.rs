@@ -11,6 +11,7 @@ use super::{
     connect::ConnectArgs,
     copies::CopiesArgs,
     daemon::DaemonArgs,
+    dht::DhtArgs,
     diff::DiffArgs,
     drain::DrainArgs,
     edit::{MkdirArgs, MvArgs, ReleaseArgs},
@@ -176,6 +177,9 @@ pub enum CliCommand {
     /// List the connected machines, with round-trip time and route
     #[command(after_help = exit_codes())]
     Peers(PeersArgs),
+    /// Show the DHT's routing table, or look up the machines closest to a chunk
+    #[command(after_help = exit_codes(), after_long_help = DHT)]
+    Dht(DhtArgs),
     /// Connect to a machine by address and print its id
     #[command(after_help = exit_codes(), after_long_help = CONNECT)]
     Connect(ConnectArgs),
@@ -764,6 +768,24 @@ Examples:
   p2p-node watch --json --since 1234
 
 Exit codes: 1 failed; 2 usage (also: no such position); 3 no daemon. It runs until interrupted.";
+
+const DHT: &str = "\
+Every machine and every chunk has a key of 256 bits, and the distance between two keys is their XOR. Without a REF, \
+prints this machine's key and its Kademlia routing table. Bucket N holds the machines whose distance has bit N as its \
+highest, and may include offline ones.
+
+With a REF, runs a Kademlia lookup for its root chunk, even in a network so small that other commands need none. \
+Prints the machines that it asked, and the 20 closest with the first digits of their distances. The closest machines \
+hold the chunk, except that light and full machines are passed over, and each site gets a copy. Others may have an \
+extra copy. A CID need not be stored anywhere.
+
+Examples:
+  p2p-node dht
+  p2p-node dht photos
+  p2p-node dht photos/2026/a.jpg --json
+
+Exit codes: 0 done, even if no machine holds the chunk; 1 failed; 2 usage; 3 no daemon; 4 no such name or path; 6 the \
+path is encrypted, and its key is missing or wrong.";
 
 const CONNECT: &str = "\
 Example:

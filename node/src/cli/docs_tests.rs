@@ -34,6 +34,9 @@ fn commands(page: &str) -> Vec<(String, bool)> {
             found.extend(spans.filter(|span| span.starts_with(PROGRAM)).map(|span| (span.replace('\n', " "), false)));
             continue;
         }
+        if part.starts_with("toml\n") {
+            continue;
+        }
         // Code blocks other than shell scripts also contain output and settings, so there a command is only recognised
         // at the start of a line or after a pipe.
         let is_script = part.starts_with("sh\n");

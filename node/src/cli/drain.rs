@@ -109,7 +109,7 @@ fn summary(drained: &DrainReport, others: Option<usize>) -> String {
     }
     let state = match drained.replicas {
         None => "There was nothing to hand over".to_owned(),
-        Some(ConfirmedCopies { wanted, min }) => {
+        Some(ConfirmedCopies { wanted, min, .. }) => {
             let (noun, verb) = if min == 1 { ("machine", "is") } else { ("machines", "are") };
             let shortfall = if min >= wanted {
                 String::new()
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn summary_says_why_copies_are_missing() {
-        let copies = |wanted, min| Some(ConfirmedCopies { wanted, min });
+        let copies = |wanted, min| Some(ConfirmedCopies::new(wanted, min));
         for (chunks, replicas, others, expected) in [
             (9, copies(3, 3), 4, "Everything is on 3 other machines."),
             (9, copies(3, 1), 1, "Everything is on 1 other machine (3 were wanted, there is only 1)."),

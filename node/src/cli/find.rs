@@ -46,7 +46,7 @@ pub(super) async fn run(args: FindArgs, client: &ApiClient, output: &mut Printer
             output.path(&[line.reference.as_str(), if kind == EntryKind::Directory { "/" } else { "" }].concat())?;
         }
         match line.skipped {
-            Some(reason) => skipped.push(SkippedFile { path: line.path, reason }),
+            Some(reason) => skipped.push(SkippedFile::new(line.path, reason)),
             None => matches += 1,
         }
     }

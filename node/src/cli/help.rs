@@ -25,7 +25,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Files", &["cat", "mkdir", "mv", "rm", "pin", "unpin"]),
     ("Access", &["mount", "share", "web"]),
     ("Versions", &["history", "diff", "conflicts", "du", "forget", "erase", "backup", "friend"]),
-    ("Machines", &["service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
+    ("Machines", &["service", "stop", "network", "peers", "dht", "copies", "what-if", "verify", "drain"]),
 ];
 /// The number of groups that `-h` shows.
 const SHORT_GROUPS: usize = 2;

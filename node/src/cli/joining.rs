@@ -100,7 +100,8 @@ impl JoinTarget {
             Err(error) => {
                 let root = system_service::sudo_command(&directory, command);
                 let hint = error.hint.iter().map(|hint| format!("; or, to do it yourself: {hint}"));
-                return Err(Error { hint: Some(format!("run `{root}`{}", hint.collect::<String>())), ..error });
+                let hint = format!("run `{root}`{}", hint.collect::<String>());
+                return Err(error.hint(hint));
             }
         }
         if directory == Path::new(system_service::DATA_DIR) {

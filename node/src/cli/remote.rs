@@ -130,12 +130,14 @@ async fn forward(
     match reading.await {
         // A read error takes precedence, because the daemon's error is only its consequence.
         Ok(Err(why)) => Err(why.into()),
-        Ok(Ok(ForwardedTree { skipped, notes, unmatched, scan })) => answer.map(|added| {
+        Ok(Ok(ForwardedTree { skipped, notes, unmatched, scan })) => answer.map(|mut added| {
             if let Some(scan) = scan {
                 scan.commit();
             }
-            let skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
-            Added { skipped, notes: [notes, added.notes].concat(), unmatched, ..added }
+            added.skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
+            added.notes = [notes, added.notes].concat();
+            added.unmatched = unmatched;
+            added
         }),
         Err(_) => answer,
     }
@@ -210,10 +212,9 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     for log in logs.map(|logs| logs.plan(&mut written, &options)).unwrap_or_default() {
         write(client, log, false, meter).await?;
     }
-    Ok(Got {
-        others: others::query(client, &options.reference).await,
-        ..Got::of(written, began.elapsed(), BTreeMap::new())
-    })
+    let mut got = Got::of(written, began.elapsed(), BTreeMap::new());
+    got.others = others::query(client, &options.reference).await;
+    Ok(got)
 }
 
 /// Writes one file or folder. If it is a database, also returns its log files.

@@ -146,16 +146,20 @@ async fn print_chunks(
         if std::mem::take(&mut first) {
             output.line("")?;
         }
-        columns
-            .row(vec![text::escape(&placement.cid), human_size(placement.size), format_holders(&placement)], output)?;
+        let holders = format_holders(&placement, &stat.labels);
+        columns.row(vec![text::escape(&placement.cid), human_size(placement.size), holders], output)?;
     }
     columns.finish(output)
 }
 
-fn format_holders(placement: &PlacementLine) -> String {
-    let cached = placement.cached.iter().map(|peer| format!("({})", text::escape(peer)));
-    let all: Vec<String> = placement.holders.iter().map(|peer| text::escape(peer)).chain(cached).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join(" ") }
+fn format_holders(placement: &PlacementLine, labels: &BTreeMap<String, String>) -> String {
+    let named = |peer: &String| match labels.get(peer) {
+        Some(label) => text::escape(&format!("{label} {peer}")),
+        None => text::escape(peer),
+    };
+    let extra = placement.cached.iter().map(|peer| format!("({})", named(peer)));
+    let all = Vec::from_iter(placement.holders.iter().map(named).chain(extra));
+    if all.is_empty() { "none".to_owned() } else { all.join("  ") }
 }
 
 async fn next_placement(parts: &mut EventStream<StatPart>) -> Result<Option<PlacementLine>, CliFailure> {

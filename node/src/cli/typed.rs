@@ -107,6 +107,7 @@ fn references(command: &mut CliCommand) -> Vec<&mut String> {
         CliCommand::Ls(args) => args.reference.iter_mut().collect(),
         CliCommand::Find(args) => args.reference.iter_mut().collect(),
         CliCommand::Stat(args) => args.reference.iter_mut().collect(),
+        CliCommand::Dht(args) => args.reference.iter_mut().collect(),
         CliCommand::Verify(args) => args.reference.iter_mut().collect(),
         CliCommand::Conflicts(args) => args.reference.iter_mut().collect(),
         CliCommand::Share(args) => args.reference.iter_mut().collect(),

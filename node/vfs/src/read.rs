@@ -149,6 +149,14 @@ impl Fs {
         self.deps.inspect.stat(&self.past().readable_reference(reference).await, placement).await
     }
 
+    /// Returns the CID of the content's root chunk, which need not be available. Fails as [`resolve`](Self::resolve)
+    /// does.
+    #[boxed]
+    pub async fn root_chunk(&self, reference: &str) -> Result<Cid> {
+        self.prepare_read(reference, false).await?;
+        self.deps.inspect.root_chunk(&self.past().readable_reference(reference).await).await
+    }
+
     /// Checks that content is complete. Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {

@@ -105,7 +105,7 @@ pub enum Login<'a> {
 
 #[derive(Clone)]
 pub struct Client {
-    pub library: Node,
+    pub node: LocalNode,
     /// The router is built lazily, because that costs more than starting the node and most machines of a test get no
     /// request.
     router: Arc<OnceLock<Router>>,
@@ -115,7 +115,7 @@ pub struct Client {
 impl Client {
     /// Runs `network join` with the code of the machine's own network.
     pub async fn rejoin(&self) {
-        let code = self.library.join_code().expect("a private network").to_text().to_string();
+        let code = self.node.join_code().expect("a private network").to_text().to_string();
         let request = json!({ "code": code, "founded": false });
         self.command::<p2p_node::api::commands::network::JoinRequest>(request).await.expect("it joins");
     }
@@ -124,12 +124,17 @@ impl Client {
         let address = HOST.parse().expect("an address");
         let access = web::save(node.data_dir(), Some(address), Vec::new()).expect("a writable data directory");
         node.serve_dashboard_at(address);
-        Self { library: node.into(), router: Arc::default(), access }
+        Self { node, router: Arc::default(), access }
+    }
+
+    /// Returns the node as a program that embeds it sees it.
+    pub fn library(&self) -> Node {
+        self.node.clone().into()
     }
 
     fn router(&self) -> &Router {
         self.router.get_or_init(|| {
-            let node = LocalNode::clone(&self.library);
+            let node = LocalNode::clone(&self.node);
             let address = HOST.parse().expect("an address");
             let stop = ServerShutdown { stopping: node.stopping(), cancelled: node.stopping() };
             p2p_node::web::router(address, (&self.access, Default::default()), node, Default::default(), &stop)
@@ -138,7 +143,7 @@ impl Client {
 
     /// Returns the machine's current dashboard credentials.
     pub fn access(&self) -> DashboardAccess {
-        self.library.replaced_access().borrow().as_ref().unwrap_or(&self.access).clone()
+        self.node.replaced_access().borrow().as_ref().unwrap_or(&self.access).clone()
     }
 
     /// Returns the paths of the dashboard's routes. They are parsed from the router's debug output, because axum has no
@@ -153,7 +158,7 @@ impl Client {
     pub async fn command<V: ApiCommand>(&self, request: Value) -> Answer<Vec<V::Answer>> {
         let request: V = serde_json::from_value(request).expect("a valid request");
         let call = CommandContext { progress: watch::Sender::default(), content: None };
-        Ok(self.library.handle_command(request, call).await?.try_collect().await?)
+        Ok(self.node.handle_command(request, call).await?.try_collect().await?)
     }
 
     /// Sends a request such as `GET /path`. A third word in `line` is the `Destination`, or the `Range` of a `GET`.
@@ -173,7 +178,7 @@ impl Client {
     }
 
     pub fn new_device_with(&self, label: &str, scope: LoginScope) -> (String, String) {
-        let logins = self.library.logins();
+        let logins = self.node.logins();
         let access = self.access();
         let salt = access.login_salt();
         let (code, _) = logins.new_code(salt, None, scope.clone());
@@ -271,7 +276,7 @@ impl Client {
     /// Reads a file through every frontend, and returns each frontend's result. The first two readers do not cause
     /// pending writes to be published.
     pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 6] {
-        let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
+        let library = async { Ok(self.library().read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
         // An office program's lock file ends in `#`.
         let in_url = file.replace('#', "%23");
         [

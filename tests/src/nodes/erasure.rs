@@ -55,7 +55,7 @@ impl Client {
 
     /// Returns whether a chunk on this machine contains `text`.
     pub async fn stores_text(&self, text: &str) -> bool {
-        let store = &self.library.services().store;
+        let store = &self.node.services().store;
         for listed in self.command::<StatLocalRequest>(json!({})).await.expect("the store is readable") {
             let cid: Cid = listed.cid.parse().expect("a CID");
             let chunk = store.get(&cid.hash).await.expect("the store is readable");

@@ -41,7 +41,7 @@ type Hands<'a> = Box<dyn FnMut(&Act) -> bool + 'a>;
 
 /// Returns the findings that a machine's `status` summarises.
 pub async fn findings(client: &Client) -> Vec<Finding> {
-    client.library.status().findings().await
+    client.node.status().findings().await
 }
 
 pub struct Follower<'a> {
@@ -160,7 +160,7 @@ impl<'a> Follower<'a> {
             if !self.machines.is_running(machine) {
                 return Err(Failure::undecided(format!("{} is off", super::machines::label(machine))));
             }
-            let node = LocalNode::clone(&self.machines.client(machine).library);
+            let node = LocalNode::clone(&self.machines.client(machine).node);
             let mut line = Vec::from(["p2p-node", "--quiet", "--data-dir"].map(OsString::from));
             line.push(node.data_dir().into());
             line.extend(arguments.iter().map(OsString::from));
@@ -283,7 +283,7 @@ impl<'a> Follower<'a> {
         if !self.machines.is_running(machine) {
             return self.enter(command).await;
         }
-        let node = LocalNode::clone(&self.machines.client(machine).library);
+        let node = LocalNode::clone(&self.machines.client(machine).node);
         let step =
             RemedyStep::of(command, &node).ok_or_else(|| Failure::undecided(format!("{command} has no button")))?;
         if std::env::var_os("P2P_TEST_BUTTONS").is_none() {

@@ -32,7 +32,7 @@ impl Inventory {
             inventory.read(client, line.cid, line.name, line.kind).await;
         }
         for machine in machines.all().filter(|machine| machines.is_running(*machine)) {
-            for folder in machines.client(machine).library.folders().list() {
+            for folder in machines.client(machine).node.folders().list() {
                 inventory.read_folder(&folder.path);
             }
         }

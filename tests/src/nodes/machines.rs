@@ -154,7 +154,7 @@ impl Machines {
         settings.trash_period = TRASH_PERIOD;
         configure(&mut settings);
         if let Some(inviter) = inviter {
-            settings.network = self.client(inviter).library.join_code().map(Admission::Invited);
+            settings.network = self.client(inviter).node.join_code().map(Admission::Invited);
         }
         let peer = give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + machine as u64);
         let stopped = StoreImage::default();
@@ -172,7 +172,7 @@ impl Machines {
         settings.capacity_bytes = Some(CAPACITY_BYTES);
         settings.duty = old.duty;
         settings.trash_period = old.trash_period;
-        settings.network = self.client(inviter).library.join_code().map(Admission::Invited);
+        settings.network = self.client(inviter).node.join_code().map(Admission::Invited);
         let peer =
             give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + (LABELS.len() + machine) as u64);
         let _was_absent = fs::remove_dir_all(self.home(machine, ""));
@@ -260,7 +260,7 @@ impl Machines {
 
     fn check_side(&self, side: usize) -> Result<(), String> {
         let running = self.hosts.iter().filter(|host| host.side == side).filter_map(|host| host.running.as_ref());
-        crate::settled::check_settled(&Vec::from_iter(running.map(|(client, _)| client.library.status().report())))
+        crate::settled::check_settled(&Vec::from_iter(running.map(|(client, _)| client.node.status().report())))
     }
 
     /// Starts a machine, unless it is already running.
@@ -280,7 +280,8 @@ impl Machines {
             store.make_ephemeral();
         }
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
-        let settings = Settings { pair_policy: self.pair_policy, ..host.settings.clone() };
+        let mut settings = host.settings.clone();
+        settings.pair_policy = self.pair_policy;
         let node = LocalNode::start_simulated(settings, store.clone(), &self.network, self.seed).await;
         let node = node.map_err(|why| why.to_string())?;
         assert_eq!(node.ready().peer_id, host.peer.to_string());
@@ -299,14 +300,14 @@ impl Machines {
         store.set_disk_hanging(false);
         host.is_full = false;
         self.network.kill(host.peer);
-        let _thrown_away = client.library.stop().await;
+        let _thrown_away = client.node.stop().await;
     }
 
     /// Shuts a machine down gracefully, and discards its disk.
     pub async fn end(&mut self, machine: Machine) {
         let host = &mut self.hosts[machine];
         let (client, _) = host.running.take().expect("the machine runs");
-        client.library.stop().await.expect("it stops");
+        client.node.stop().await.expect("it stops");
         self.network.kill(host.peer);
     }
 

@@ -44,8 +44,7 @@ impl Mounted {
     /// Connects the mount to a node that has just started, or with `None` disconnects it from a node that is about to
     /// be killed.
     pub fn connect_to(&self, client: Option<&Client>) {
-        *self.server.lock().expect("no panic") =
-            client.map(|client| MountServer::new(LocalNode::clone(&client.library)));
+        *self.server.lock().expect("no panic") = client.map(|client| MountServer::new(LocalNode::clone(&client.node)));
     }
 
     pub async fn find(&self, path: &str) -> MountResult<InodeId> {

@@ -62,22 +62,31 @@ pub fn decode_base58(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Returns the `count` peers nearest to the chunk `cid`, sorted by peer id.
+/// Returns the Kademlia key of a chunk.
 ///
 /// # Panics
 /// If `cid` is not a CIDv1 with a one-byte codec.
-pub fn closest<'a>(cid: &str, peers: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<&'a str> {
+pub fn chunk_key(cid: &str) -> [u8; 32] {
     let bytes = decode_base32(cid);
     assert_eq!(bytes[0], 1, "{cid} is not a CIDv1");
-    let key = Sha256::digest(&bytes[2..]);
-    let mut ranked: Vec<_> = peers
-        .into_iter()
-        .map(|peer| {
-            let peer_key = Sha256::digest(decode_base58(peer));
-            let distance: Vec<u8> = key.iter().zip(peer_key.iter()).map(|(a, b)| a ^ b).collect();
-            (distance, peer)
-        })
-        .collect();
+    Sha256::digest(&bytes[2..]).into()
+}
+
+/// Returns the Kademlia key of a peer.
+pub fn peer_key(peer: &str) -> [u8; 32] {
+    Sha256::digest(decode_base58(peer)).into()
+}
+
+/// Returns the XOR distance from `key` to a peer.
+pub fn distance(key: &[u8; 32], peer: &str) -> [u8; 32] {
+    let peer = peer_key(peer);
+    std::array::from_fn(|at| key[at] ^ peer[at])
+}
+
+/// Returns the `count` peers nearest to the chunk `cid`, sorted by peer id.
+pub fn closest<'a>(cid: &str, peers: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<&'a str> {
+    let key = chunk_key(cid);
+    let mut ranked = Vec::from_iter(peers.into_iter().map(|peer| (distance(&key, peer), peer)));
     ranked.sort();
     let mut nearest: Vec<_> = ranked.into_iter().take(count).map(|(_, peer)| peer).collect();
     nearest.sort_unstable();

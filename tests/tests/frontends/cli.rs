@@ -13,9 +13,9 @@ use rustix::process::{Pid, Signal};
 
 use super::NODE;
 
-const COMMANDS: [&str; 22] = [
+const COMMANDS: [&str; 23] = [
     "daemon", "gc", "drain", "verify", "add", "get", "cat", "ls", "stat", "rm", "restore", "history", "watch", "peers",
-    "connect", "status", "pin", "unpin", "network", "web", "export", "import",
+    "connect", "status", "pin", "unpin", "network", "web", "export", "import", "dht",
 ];
 
 #[test]

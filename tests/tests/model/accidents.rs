@@ -189,7 +189,7 @@ pub async fn scratch(world: &mut World, step: &Step) -> Verdict {
 /// Truncates or deletes the machine's `network.toml`. The machine must refuse to start until it is given the join code
 /// again.
 pub async fn lose_network_file(world: &mut World, step: &Step) -> Verdict {
-    let code = world.machines.client(step.machine).library.join_code().map(Admission::Invited);
+    let code = world.machines.client(step.machine).node.join_code().map(Admission::Invited);
     world.machines.kill(step.machine).await;
     let settings = world.machines.settings(step.machine);
     let file = settings.data_dir.join("network.toml");
@@ -257,7 +257,7 @@ pub async fn long_absence(world: &mut World, step: &Step) -> Verdict {
     events::skip_date(world, 35 * DAY);
     events::restart(world, step).await?;
     world.wait(SETTLE).await;
-    let misses_none = world.machines.client(step.machine).library.fs().is_all_connected();
+    let misses_none = world.machines.client(step.machine).node.fs().is_all_connected();
     require!(NOT_KNOWING_OPENS_NOTHING, !misses_none, "after `{step}`, what only the others have counts as lost");
     Ok(())
 }
@@ -323,7 +323,7 @@ pub async fn new_network(world: &mut World, step: &Step) -> Verdict {
         let is_founder = machine == step.machine;
         let keep = if is_founder { KeepContent::All } else { KeepContent::Own };
         let network = SavedNetwork { founded: is_founder, ..founded.clone() };
-        let node = world.machines.client(machine).library;
+        let node = world.machines.client(machine).node;
         node.request_move(&network, MoveOptions { keep, allow_incomplete: true }).await.expect("it is recorded");
         world.machines.kill(machine).await;
         world.machines.settings(machine).network = None;

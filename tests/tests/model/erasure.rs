@@ -86,7 +86,7 @@ pub async fn erase(world: &mut World, step: &Step) -> Verdict {
     let request = json!({ "references": [format!("{folder}/while-away")], "parents": true });
     let _may_be_refused = world.machines.client(away).command::<MkdirRequest>(request).await;
     let reference = format!("{folder}/{path}");
-    let Ok(plan) = client.library.preview_erase(&p2p_node::vfs::EraseTarget::Path(reference.clone())).await else {
+    let Ok(plan) = client.node.preview_erase(&p2p_node::vfs::EraseTarget::Path(reference.clone())).await else {
         // Another writer has a claim on the folder, and still supplies the file, or the file was only moved.
         return Ok(());
     };

@@ -100,7 +100,7 @@ impl World {
         let Some(listed) = client.ls_if_caught_up().await else { return false };
         let is_listed = listed.iter().any(|line| line.name == step.name);
         // A `get` that skipped something, such as unreachable attributes, has not made a copy.
-        !is_listed || client.library.get(step.name, folder).await.is_ok_and(|got| got.skipped.is_empty())
+        !is_listed || client.library().get(step.name, folder).await.is_ok_and(|got| got.skipped.is_empty())
     }
 
     /// Writes new content to the step's path in `folder`. The write is atomic, so a watcher never sees a partial file.
@@ -162,7 +162,7 @@ pub async fn add_with_policy(world: &mut World, step: &Step) -> Verdict {
 
 pub async fn library_add(world: &mut World, step: &Step) -> Verdict {
     let options = AddOptions { name: Some(step.name.to_owned()), ..AddOptions::default() };
-    let add = async |client: &Client, folder: &Path| Ok(client.library.add_path(folder, options).await.map(drop)?);
+    let add = async |client: &Client, folder: &Path| Ok(client.library().add_path(folder, options).await.map(drop)?);
     add_changed(world, step, add).await.map(drop)
 }
 
@@ -188,7 +188,7 @@ pub async fn add_replace(world: &mut World, step: &Step) -> Verdict {
 
 pub async fn add_unnamed(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
-    let call = async { Ok(client.library.add(Cursor::new(content.clone()), AddOptions::default()).await?) };
+    let call = async { Ok(client.library().add(Cursor::new(content.clone()), AddOptions::default()).await?) };
     if let Ok(added) = world.at_pace(step, call).await {
         world.record.unnamed.insert(added.cid, content);
     }
@@ -203,7 +203,7 @@ pub async fn add_slowly(world: &mut World, step: &Step) -> Verdict {
     let (first, second) = content.as_bytes().split_at(content.len() / 2);
     let (mut pipe, stream) = tokio::io::duplex(content.len());
     let options = AddOptions { chunker: ChunkerChoice::Size(1024), ..AddOptions::default() };
-    let adding = tokio::spawn(async move { client.library.add(stream, options).await });
+    let adding = tokio::spawn(async move { client.library().add(stream, options).await });
     let _add_has_failed = pipe.write_all(first).await;
     world.wait(SETTLE).await;
     events::offline(world, step).await?;
@@ -278,7 +278,7 @@ pub async fn rm_name(world: &mut World, step: &Step) -> Verdict {
 
 pub async fn library_remove(world: &mut World, step: &Step) -> Verdict {
     let (client, intent) = (world.client(step), change(Way::Remove, [], world.is_removable(step)));
-    world.attempt(step, intent, async { Ok(client.library.remove(step.name).await.map(drop)?) }).await.map(drop)
+    world.attempt(step, intent, async { Ok(client.library().remove(step.name).await.map(drop)?) }).await.map(drop)
 }
 
 /// Restores a removed name from the trash or, if the name exists, restores its previous version.

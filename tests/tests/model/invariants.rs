@@ -404,7 +404,7 @@ async fn wait_for_empty_disks(world: &World) {
 async fn folders_verify(world: &World) -> Verdict {
     for machine in world.machines.all().filter(|machine| world.machines.is_running(*machine)) {
         let client = world.machines.client(machine);
-        for folder in client.library.folders().list() {
+        for folder in client.node.folders().list() {
             // A folder that is missing, or whose version is unreachable, cannot be compared.
             if let Ok(reports) = client.command::<SyncVerifyRequest>(json!({ "path": folder.path })).await {
                 require!(DISK_EQUALS_STORE, reports[0].unexplained.is_empty(), "{reports:#?}");

@@ -132,7 +132,7 @@ pub fn saves_of(world: &World, writer: Machine) -> BTreeMap<&'static str, Vec<St
             saves.entry(*name).or_default().push(file.content.clone());
         }
     }
-    let folders = world.machines.client(writer).library.folders().list();
+    let folders = world.machines.client(writer).node.folders().list();
     if let Some(folder) = folders.iter().find(|folder| folder.name == two_way::NAME) {
         let contents = files_in(&folder.path).into_values();
         saves.insert(two_way::NAME, contents.filter(|content| world.two_way.is_live(content)).collect());

@@ -110,7 +110,7 @@ pub async fn never_quiet(world: &mut World, step: &Step) -> Verdict {
         text += "more";
         file.write_all(b"more").expect("a writable file");
         pass(1).await;
-        is_saved = client.library.fs().resolve(&format!("{NAME}/{name}"), false).await.is_ok();
+        is_saved = client.node.fs().resolve(&format!("{NAME}/{name}"), false).await.is_ok();
         if is_saved {
             break;
         }

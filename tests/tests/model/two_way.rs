@@ -373,7 +373,7 @@ pub async fn get_and_add(world: &mut World, step: &Step) -> Verdict {
     let content = world.record.new_content();
     let copy = world.machines.home(step.machine, &content);
     fs::create_dir_all(copy.parent().expect("a home")).expect("a writable directory");
-    if !client.library.get(NAME, &copy).await.is_ok_and(|got| got.skipped.is_empty()) {
+    if !client.library().get(NAME, &copy).await.is_ok_and(|got| got.skipped.is_empty()) {
         return Ok(());
     }
     let elsewhere = Step { machine: step.machine % (LABELS.len() - 1) + 1, pace: Pace::Settled, ..*step };

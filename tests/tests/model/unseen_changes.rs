@@ -358,13 +358,13 @@ pub async fn restore_brings_a_login_back(world: &mut World, step: &Step) -> Verd
     for ends_token in [false, true] {
         let client = world.machines.client(step.machine);
         let (_, password) = client.new_device(&[], false);
-        let directory = client.library.data_dir().to_owned();
+        let directory = client.node.data_dir().to_owned();
         let saved = ["logins.json", "web.json"].map(|file| (file, fs::read(directory.join(file)).unwrap()));
         if ends_token {
-            client.library.replace_token().await.unwrap();
+            client.node.replace_token().await.unwrap();
         }
-        for login in client.library.logins().list() {
-            client.library.end_login(login.id).await.unwrap();
+        for login in client.node.logins().list() {
+            client.node.end_login(login.id).await.unwrap();
         }
         drop(client);
         world.machines.kill(step.machine).await;

@@ -54,7 +54,7 @@ impl Inbox {
             }
             ready(Ok(())).boxed()
         });
-        home.on(machine).library.send_alerts([("test", send)].into());
+        home.on(machine).node.send_alerts([("test", send)].into());
         inbox
     }
 
@@ -95,7 +95,7 @@ async fn sync(home: &Household, paused: Option<bool>) {
 /// Restarts a machine with one timestamp in its saved state moved back by `days`, because simulating a week would take
 /// minutes.
 async fn backdate(home: &mut Household, machine: Machine, pointer: &str, days: u64) {
-    let data_dir = home.on(machine).library.data_dir().to_owned();
+    let data_dir = home.on(machine).node.data_dir().to_owned();
     home.machines.kill(machine).await;
     backdate_record(&data_dir, pointer, days);
     home.machines.start(machine).await;
@@ -161,7 +161,7 @@ async fn file_that_no_machine_has() {
     let options = json!({ "name": "films", "replicas": 1, "reread": true });
     home.add(PI, "films", options.clone()).await;
     sleep(REPAIR_DELAY).await;
-    let store = home.on(PI).library.services().store.clone();
+    let store = home.on(PI).node.services().store.clone();
     let leaves = store.scan(None, 100).expect("a store").into_iter().filter(|chunk| (6..8).contains(&chunk.length));
     store.remove(leaves.map(|chunk| chunk.cid.hash).collect()).await.expect("a store");
     home.restart_with(PI, |_| ()).await;
@@ -227,7 +227,7 @@ async fn weekly_restore_test_finds_what_only_this_machine_has() {
     let inbox = Inbox::without(&home, NAS, &["disk"]);
     inbox.gets(&["Raised drill nas"]).await;
     assert_eq!(home.on(NAS).status().await.drill.expect("a drill").failed, ["docs"]);
-    let is_full = async || home.on(DESK).library.services().repair.health().is_full;
+    let is_full = async || home.on(DESK).node.services().repair.health().is_full;
     until("a store that takes no chunk counts as full", is_full).await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1 << 30)).await;
     sleep(REPAIR_DELAY).await;
@@ -320,7 +320,7 @@ async fn silent_laptop_is_missed_until_a_person_dismisses_it() {
     assert_eq!(folder.summary, "offline; was up to date when last seen");
 
     // Recreate the state after 30 days, when the laptop is known only from its saved status report.
-    let data_dir = home.on(NAS).library.data_dir().to_owned();
+    let data_dir = home.on(NAS).node.data_dir().to_owned();
     home.machines.replace_disk(NAS, DiskImage::default()).await;
     backdate_record(&data_dir, &format!("/others/{laptop}/seen"), 40);
     home.machines.start(NAS).await;
@@ -367,7 +367,7 @@ async fn heartbeat_stops_while_an_alert_is_open() {
     let (mut home, inbox) = watched().await;
     let beats = Arc::new(AtomicUsize::new(0));
     let counter = beats.clone();
-    home.on(NAS).library.send_heartbeats(Box::new(move || {
+    home.on(NAS).node.send_heartbeats(Box::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);
         ready(Ok(())).boxed()
     }));
@@ -388,7 +388,7 @@ async fn missing_folder_is_said_to_sync_again_only_if_it_does() {
         messages.lock().expect("no panic").push(event.alert.message);
         ready(Ok(())).boxed()
     });
-    home.on(NAS).library.send_alerts([("test", send)].into());
+    home.on(NAS).node.send_alerts([("test", send)].into());
     home.write(PI, "mail/inbox", "hello");
     let path = home.machines.home(PI, "mail");
     let sync_both_ways = async |confirm: bool| {

@@ -61,7 +61,7 @@ impl Household {
     /// Returns the files below a reference with their marks, formatted as in `a/x.db=1`.
     async fn marks(&self, reference: &str) -> String {
         let got = tempfile::tempdir().expect("a directory");
-        self.on(NAS).library.get(reference, &got.path().join("it")).await.expect("it can be read");
+        self.on(NAS).library().get(reference, &got.path().join("it")).await.expect("it can be read");
         marks_in(&got.path().join("it"))
     }
 
@@ -139,7 +139,7 @@ async fn a_database_that_replaces_a_private_one_gets_its_mode_and_keeps_its_own_
 
         let got = tempfile::tempdir().unwrap();
         let docs = got.path().join("docs");
-        home.on(NAS).library.get("docs", &docs).await.unwrap();
+        home.on(NAS).library().get("docs", &docs).await.unwrap();
         for way in ["command", "dav"] {
             assert_eq!(marks_in(&docs.join(way)), "x.db=new x.db-wal=new", "{way}, two-way: {is_two_way}");
             let mode = fs::metadata(docs.join(way).join("x.db")).unwrap().permissions().mode();
@@ -254,7 +254,7 @@ async fn the_history_of_a_database_has_the_versions_in_which_only_its_log_change
         fs::write(home.machines.home(NAS, &format!("docs/{folder}/x.db-wal")), log("more")).expect("a writable file");
         home.add(NAS, "docs", json!({ "name": "docs" })).await;
     }
-    let changes = home.on(NAS).library.fs().past().path_history("docs/a/x.db").await.expect("it has a history");
+    let changes = home.on(NAS).node.fs().past().path_history("docs/a/x.db").await.expect("it has a history");
     assert_eq!(Vec::from_iter(changes.iter().map(|change| change.version.version)), [2, 1]);
 }
 

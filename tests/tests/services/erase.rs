@@ -71,7 +71,7 @@ impl Household {
     /// Checks that no machine has saved a link with `text` in its path, or a notice about an ended link.
     async fn assert_no_link_names(&self, text: &str) {
         for machine in self.machines.all() {
-            let file = self.on(machine).library.data_dir().join("shares.json");
+            let file = self.on(machine).node.data_dir().join("shares.json");
             assert!(!std::fs::read_to_string(file).unwrap_or_default().contains(text), "{}", label(machine));
             assert!(self.on(machine).status().await.notices.iter().all(|notice| notice.kind != "link_ended"));
         }
@@ -378,12 +378,12 @@ async fn a_loss_notice_is_dismissed_only_if_it_concerns_the_erased_file() {
         let home = with_secret(2).await;
         for path in ["docs/passport", "docs/text"] {
             let notice = p2p_node::vfs::FsNotice::Lost { name: "docs".to_owned(), path: path.to_owned(), at };
-            home.on(DESK).library.fs().give_notice(notice).await.expect("the store works");
+            home.on(DESK).node.fs().give_notice(notice).await.expect("the store works");
         }
         home.on(NAS).erase("docs/passport").await.expect("it begins");
         home.confirm_on(&[DESK], "docs").await;
         home.wait_until_erased(&[SECRET]).await;
-        let mut notices = Vec::from_iter(home.on(DESK).library.fs().notices().iter().map(ToString::to_string));
+        let mut notices = Vec::from_iter(home.on(DESK).node.fs().notices().iter().map(ToString::to_string));
         notices.sort();
         let expected = expected.iter().map(|path| format!("The content of {path} was lost after it was written"));
         assert_eq!(notices, Vec::from_iter(expected));

@@ -49,7 +49,7 @@ async fn check(hangs: bool) {
         }
         for _ in 0..10 {
             sleep(Duration::from_secs(5)).await;
-            let nas = home.on(DESK).library.status().checked_report().await.machines.remove(1);
+            let nas = home.on(DESK).node.status().checked_report().await.machines.remove(1);
             assert_ne!(nas.state, MachineState::Full, "{meanwhile:?}");
             let found = findings(&home.on(DESK)).await;
             let mut remedies = found.iter().flat_map(|finding| &finding.remedies);
@@ -65,7 +65,7 @@ async fn check(hangs: bool) {
 }
 
 fn has_alert(client: &crate::client::Client) -> bool {
-    client.library.status().report().alerts.iter().any(|alert| alert.message.starts_with("nas's disk is failing"))
+    client.node.status().report().alerts.iter().any(|alert| alert.message.starts_with("nas's disk is failing"))
 }
 
 #[test]

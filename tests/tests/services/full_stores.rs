@@ -166,14 +166,14 @@ async fn a_chunk_that_another_write_was_promised_stays() {
         let home = small_nas(LONG_GRACE).await;
         let [own, shared] = [1, 2].map(|seed| Chunk::new(Codec::Raw, seeded_bytes(seed, 20_000)).expect("it is short"));
         let options = ReplicationOptions { wanted: 1, wait: None, local: false, leaves_slow: false };
-        let failing = home.on(failing).library.services().replicate.begin(options).await;
+        let failing = home.on(failing).node.services().replicate.begin(options).await;
         for chunk in [&own, &shared] {
             failing.submit(chunk.clone()).await.expect("it fits");
         }
         sleep(SHORT_GRACE).await;
         // Renew the chunks, as a long-running add would.
         failing.renew_existing(&[own.to_ref(), shared.to_ref()]).await.expect("the store works");
-        let other = home.on(other).library.services().replicate.begin(options).await;
+        let other = home.on(other).node.services().replicate.begin(options).await;
         other.submit(shared.clone()).await.expect("it fits");
         other.finish().await.expect("it fits");
 
@@ -203,7 +203,7 @@ async fn the_advice_for_a_synced_folder_without_space_works() {
         let advice = client.status().await.safety.expect("a verdict").advice.concat();
         assert!(advice.contains("`p2p-node forget films --before now`"), "{advice}");
 
-        let has_old = async |machine| home.on(machine).library.fs().resolve("films/old", false).await.is_ok();
+        let has_old = async |machine| home.on(machine).node.fs().resolve("films/old", false).await.is_ok();
         until("the deletion is saved", async || !has_old(machine).await && !has_old(NAS).await).await;
         client.command::<ForgetRequest>(json!({ "reference": "films", "before": i64::MAX })).await.expect("it runs");
         until("the new film is saved", async || home.on(NAS).cat("films/new").await.is_ok()).await;

@@ -83,7 +83,7 @@ impl Oracle {
         let mut grant = |credential| self.grants.push(Grant { credential, path, object });
         let done = match (object, random.random_range(0..10)) {
             (_, 0) if !path.contains('/') => {
-                let grants = vec![client.library.fs().anchor_name(path).await.unwrap()];
+                let grants = vec![client.node.fs().anchor_name(path).await.unwrap()];
                 let scope = LoginScope { only: vec![path.to_owned()], grants, ..LoginScope::default() };
                 grant(Credential::Login(machine, client.new_device_with("guest", scope).0));
                 "login".to_owned()

@@ -161,7 +161,7 @@ impl Household {
         let folder = self.machines.home(machine, name);
         let _was_absent = fs::remove_dir_all(&folder);
         fs::create_dir_all(folder.parent().expect("a home")).expect("a writable directory");
-        self.on(machine).library.get(name, &folder).await.expect("it can be read");
+        self.on(machine).library().get(name, &folder).await.expect("it can be read");
     }
 
     pub async fn rm(&self, machine: Machine, reference: &str) {

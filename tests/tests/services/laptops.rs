@@ -132,7 +132,7 @@ async fn light_machine_works_offline_within_its_capacity() {
     home.save(PI, "new", &content("new/text")).await;
     home.sync_both_ways(PI).await;
     sleep(10 * REPAIR_DELAY).await;
-    let cached = files_below(&home.on(PI).library.data_dir().join("cache"));
+    let cached = files_below(&home.on(PI).node.data_dir().join("cache"));
     let cache_bytes: u64 = cached.iter().map(|file| file.metadata().expect("a file").len()).sum();
     assert!(home.bytes(PI).await + cache_bytes <= 10 * FILE_BYTES);
     assert!(!home.on(PI).is_safe().await);

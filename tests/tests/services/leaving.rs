@@ -49,7 +49,7 @@ pub async fn drain(home: &Household, machine: Machine) {
 }
 
 pub async fn reads_fresh(client: &Client, name: &str) -> bool {
-    client.library.services().catalogue_sync.fresh_read(None, name).await.is_ok()
+    client.node.services().catalogue_sync.fresh_read(None, name).await.is_ok()
 }
 
 pub fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<AlertEvent>>> {
@@ -59,7 +59,7 @@ pub fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<AlertEvent>>> {
         events.lock().unwrap().push(event);
         ready(Ok(())).boxed()
     });
-    client.library.send_alerts([("test", send)].into());
+    client.node.send_alerts([("test", send)].into());
     inbox
 }
 
@@ -262,7 +262,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
     home.machines.kill(PI).await;
     sleep(2 * TRASH_PERIOD).await;
 
-    let laptop = home.on(LAPTOP).library;
+    let laptop = home.on(LAPTOP).node;
     let names = ["current", "removed", "present"];
     let versions = names.map(|name| laptop.fs().find_version(name).unwrap().0);
     home.rm_now(LAPTOP, "removed").await;
@@ -273,7 +273,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
         let topic = protocol_name(laptop.network_id(), "catalogue");
         laptop.services().network.publish(&topic, announce::encode(&signed).into()).await.unwrap();
     }
-    let live = || versions.each_ref().map(|version| home.on(NAS).library.services().catalogue.is_live(version));
+    let live = || versions.each_ref().map(|version| home.on(NAS).node.services().catalogue.is_live(version));
     sleep(TRASH_PERIOD - GRACE).await;
     assert_eq!(live(), [true; 3]);
     sleep(3 * TRASH_PERIOD).await;
@@ -372,7 +372,7 @@ fn expired_files_are_freed_with_three_machines_always_off_and_nightly_restarts()
                 if home.machines.is_running(machine) {
                     // A node saves its clock once a minute, but these simulated days are shorter than that, so the test
                     // saves it.
-                    home.on(machine).library.services().repair.deps().references.save_clock().unwrap();
+                    home.on(machine).node.services().repair.deps().references.save_clock().unwrap();
                 }
                 home.machines.kill(machine).await;
             }

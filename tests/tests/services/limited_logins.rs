@@ -114,7 +114,7 @@ async fn no_list_names_another_folder() {
     }
     let top = client.http(Login::App(&password), "PROPFIND /dav/", "").await.expect("a list");
     assert!(top.contains("Photos") && !top.contains("Secret"), "{top}");
-    for link in client.library.list_shares().await {
+    for link in client.node.list_shares().await {
         let stopped = client.http(phone, "POST /api/v1/share-stop", json!({ "id": link.id }).to_string()).await;
         assert_eq!(stopped.is_ok(), link.reference == "Photos");
     }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 fn file(home: &Household, machine: Machine, name: &str) -> PathBuf {
-    home.on(machine).library.data_dir().join(name)
+    home.on(machine).node.data_dir().join(name)
 }
 
 fn rotation(home: &Household, without: &[&str]) -> Value {
@@ -43,7 +43,7 @@ async fn accepted(client: &Client, access: &DashboardAccess) -> [bool; 3] {
 }
 
 fn saved(client: &Client) -> DashboardAccess {
-    web::load(client.library.data_dir()).unwrap().unwrap()
+    web::load(client.node.data_dir()).unwrap().unwrap()
 }
 
 async fn notice(client: &Client) -> Option<String> {
@@ -95,10 +95,10 @@ async fn logins_of_devices_stay_and_their_unused_codes_end() {
         let nas = home.on(NAS);
         devices.push(nas.new_device(&[], false));
         let before = saved(&nas);
-        let (code, _) = nas.library.logins().new_code(before.login_salt(), None, Default::default());
+        let (code, _) = nas.node.logins().new_code(before.login_salt(), None, Default::default());
         assert!(rotate(&home, &[lost]).await[0].contains("app (created 20"));
         assert_eq!(accepted(&nas, &before).await, [false; 3]);
-        assert_eq!(nas.library.logins().redeem(saved(&nas).login_salt(), &code, String::new()), None);
+        assert_eq!(nas.node.logins().redeem(saved(&nas).login_salt(), &code, String::new()), None);
     }
     home.restart_with(NAS, |_| ()).await;
     let nas = home.on(NAS);

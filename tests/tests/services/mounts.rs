@@ -360,7 +360,7 @@ async fn open_log_is_saved_within_a_minute_and_its_removed_directory_returns_pri
     let minute = std::time::Duration::from_secs(60);
     tokio::time::timeout(minute, mounted.tree.write_back(&|_| {})).await.unwrap_err();
     home.wait_for_file("docs/own/log", "one two").await;
-    let top = home.on(NAS).library.fs().view_entry("docs").await.unwrap();
+    let top = home.on(NAS).node.fs().view_entry("docs").await.unwrap();
     assert_eq!(top.view.lookup(&["own".to_owned()]).await.unwrap().unwrap().annotation.metadata.mode, Some(0o700));
 }
 

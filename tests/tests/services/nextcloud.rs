@@ -171,7 +171,7 @@ async fn parts_are_sealed_private_counted_and_end_after_a_day() {
     let home = with_school(1, 1).await;
     let guest = SyncClient::new(home.on(NAS), json!({ "only": ["School"], "quota": 100 }));
     let other = SyncClient::new(home.on(NAS), json!({}));
-    let on_disk = || files_below(&guest.0.library.data_dir().join("uploads"));
+    let on_disk = || files_below(&guest.0.node.data_dir().join("uploads"));
     guest.send("MKCOL ^/a", "").await.unwrap();
     for number in (1..=10).rev() {
         assert_eq!(status(guest.send("MOVE ^/a/.file ~/School/big", "").await), 400, "a part is missing");

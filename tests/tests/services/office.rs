@@ -65,7 +65,7 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
                     event.alert.kind == "left" || event.alert.kind == "away" && event.alert.label == label(off);
                 assert!(is_true || event.event == AlertChange::Cleared, "week {week}: {event:?}");
             }
-            let services = watcher.library.services();
+            let services = watcher.node.services();
             let member_list = services.catalogue.member_list().lock().clone();
             let containers = member_list.notes().filter(|signed| signed.note().departure.is_ephemeral()).count();
             let records = services.store.meta("peers").unwrap().len();
@@ -101,6 +101,6 @@ async fn name_with_a_hundred_writers_is_read_fresh_and_pruned() {
             client.history("build").await.unwrap().len() == 3
         })
         .await;
-        assert_eq!(client.library.fs().named("build").active().flat_map(|line| line.heads()).count(), 1);
+        assert_eq!(client.node.fs().named("build").active().flat_map(|line| line.heads()).count(), 1);
     }
 }

@@ -125,9 +125,9 @@ fn modes_in(folder: &Path) -> Vec<(String, u32)> {
 async fn read_back(home: &Household) -> Vec<(&'static str, Vec<(String, u32)>)> {
     let desk = home.on(DESK);
     let [whole, single] = ["whole", "single"].map(|name| home.write(DESK, &format!("{name}/x"), "").with_file_name(""));
-    desk.library.get("docs", &whole.join("docs")).await.unwrap();
+    desk.library().get("docs", &whole.join("docs")).await.unwrap();
     for name in CHANGES.map(|how| format!("{how:?}")) {
-        desk.library.get(&format!("docs/{name}"), &single.join(name)).await.unwrap();
+        desk.library().get(&format!("docs/{name}"), &single.join(name)).await.unwrap();
     }
 
     let zip = desk.http(Login::Dashboard, "POST /api/v1/zip", json!({ "reference": "docs" }).to_string()).await;

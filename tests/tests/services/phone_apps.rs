@@ -151,6 +151,6 @@ async fn direct_link_needs_no_password_and_ends_with_time_or_with_its_login() {
 
     let link = app.direct_link(&id).await.unwrap();
     assert_eq!(play(&link).await.unwrap(), "film");
-    app.client.library.logins().end(None).unwrap();
+    app.client.node.logins().end(None).unwrap();
     assert_eq!(status(play(&link).await), 404);
 }

@@ -164,7 +164,7 @@ async fn a_pin_follows_a_rename_that_it_slept_through() {
         home.put(NAS, &format!("{name}/new"), "new").await;
         let (chunks, _) = home.stat(NAS, &format!("{name}/new")).await;
         until("the pin has the new file", async || home.stored(DESK).await.contains(&chunks[0])).await;
-        let pins = home.on(DESK).library.services().pin.list_all().expect("the store works");
+        let pins = home.on(DESK).node.services().pin.list_all().expect("the store works");
         assert_eq!(Vec::from_iter(pins.iter().map(|pin| pin.content.name.as_deref())), [Some(name)]);
     }
 }

@@ -40,9 +40,9 @@ async fn password_from_paper_opens_the_drive_and_an_endless_upload_is_not_begun(
 async fn link_from_a_laptop_has_the_address_of_a_machine_that_serves_the_home() {
     let mut home = Household::found(2).await;
     home.save(DESK, "docs", "text").await;
-    home.on(NAS).library.serve_shares_at("192.0.2.7:4281".parse().unwrap());
+    home.on(NAS).node.serve_shares_at("192.0.2.7:4281".parse().unwrap());
     let desk = home.on(DESK);
-    let link = async || desk.library.share("docs", Duration::from_secs(60)).await.unwrap();
+    let link = async || desk.node.share("docs", Duration::from_secs(60)).await.unwrap();
     until("it is the NAS's", async || link().await.url.starts_with("http://192.0.2.7:4281/s/")).await;
     home.machines.kill(NAS).await;
     until("the NAS is away", async || desk.status().await.peers == 0).await;

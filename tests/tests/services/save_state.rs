@@ -113,7 +113,7 @@ async fn with_docs(role: MachineRole) -> Household {
 async fn reconnect_slowly(home: &mut Household) {
     home.machines.set_link(SLOW);
     home.machines.start(NAS).await;
-    while home.on(DESK).library.status().report().known_peers == 0 {
+    while home.on(DESK).node.status().report().known_peers == 0 {
         sleep(Duration::from_millis(100)).await;
     }
 }
@@ -162,7 +162,7 @@ async fn arrange(home: &mut Household, doubt: Doubt) {
     if doubt == Doubt::Wiped {
         // Wait for the handshake, because until then a wiped machine cannot be distinguished from an intact machine
         // that is offline.
-        let storing = || home.on(DESK).library.services().locate.storing();
+        let storing = || home.on(DESK).node.services().locate.storing();
         until("the NAS has greeted", async || storing().iter().any(|(_, is_connected, _)| *is_connected)).await;
     }
 }
@@ -314,7 +314,7 @@ async fn newly_joined() {
         }
         try_run(&mut home, DESK, "mkdir new").await.expect_err("it creates no name");
         home.on(DESK).http(Login::Drive, "MKCOL /dav/new", "").await.expect_err("nor does the drive");
-        assert_eq!(home.on(DESK).library.status().report().chunks, 0);
+        assert_eq!(home.on(DESK).node.status().report().chunks, 0);
     }
 
     // A command that is waiting for the catalogue continues once it arrives.
@@ -331,7 +331,7 @@ async fn newly_joined() {
     home.machines.kill(NAS).await;
     home.machines.kill(DESK).await;
     home.machines.start(DESK).await;
-    until("the mark stays cleared", async || !home.on(DESK).library.fs().is_joining()).await;
+    until("the mark stays cleared", async || !home.on(DESK).node.fs().is_joining()).await;
 }
 
 #[tokio::test(start_paused = true)]

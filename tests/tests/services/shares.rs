@@ -20,7 +20,7 @@ impl Household {
     }
 
     async fn link_states(&self, machine: Machine) -> Vec<GrantState> {
-        self.on(machine).library.list_shares().await.iter().map(|link| link.state).collect()
+        self.on(machine).node.list_shares().await.iter().map(|link| link.state).collect()
     }
 
     async fn link(&self, reference: &str) -> String {
@@ -188,11 +188,11 @@ async fn conflicted_copy_stays_private_and_a_paused_folder_warns_its_sharer() {
     let copy = "pins (conflicted copy 2026-05-03 101500)".to_owned();
     let nas = home.on(NAS);
     nas.http(Login::Drive, &format!("PUT /dav/docs/{}", copy.replace(' ', "%20")), "other").await.unwrap();
-    let entry = nas.library.fs().view("docs").await.unwrap().lookup(&[copy]).await.unwrap().unwrap();
+    let entry = nas.node.fs().view("docs").await.unwrap().lookup(&[copy]).await.unwrap().unwrap();
     assert_eq!(entry.annotation.metadata.mode, Some(0o600));
 
     home.sync_with(NAS, json!({ "two_way": true, "paused": true })).await.unwrap();
-    let line = nas.library.share("docs", std::time::Duration::from_secs(60)).await.unwrap();
+    let line = nas.node.share("docs", std::time::Duration::from_secs(60)).await.unwrap();
     assert!(line.warnings.concat().contains("paused"), "{line:?}");
 }
 

@@ -152,7 +152,7 @@ impl Household {
             assert!(client.ls().await.iter().all(|line| line.others.is_empty()));
         }
         let got = tempfile::tempdir().expect("a directory");
-        self.on(NAS).library.get("docs", &got.path().join("docs")).await.expect("it can be read");
+        self.on(NAS).library().get("docs", &got.path().join("docs")).await.expect("it can be read");
         assert_eq!(files_in(&got.path().join("docs")), files_in(&self.docs(PI)));
         files
     }

@@ -50,7 +50,7 @@ async fn follow_advice(home: &mut Household) {
 }
 
 fn data_file(home: &Household, name: &str) -> PathBuf {
-    home.on(NAS).library.data_dir().join(name)
+    home.on(NAS).node.data_dir().join(name)
 }
 
 fn read(home: &Household, name: &str) -> String {

@@ -39,7 +39,7 @@ async fn with_unreadable_versions() -> Household {
 }
 
 fn awaited(home: &Household) -> BTreeSet<String> {
-    home.on(NAS).library.services().repair.unreadable_names()
+    home.on(NAS).node.services().repair.unreadable_names()
 }
 
 #[tokio::test(start_paused = true)]
@@ -65,7 +65,7 @@ async fn manifest_that_arrives_in_the_store_is_read_before_its_backoff_ends() {
     let desk = home.machines.store(DESK);
     for entry in desk.scan(None, 1000).expect("an open store") {
         let chunk = desk.get(&entry.cid.hash).await.expect("an open store").expect("it is listed");
-        home.on(NAS).library.services().repair.deps().references.put(chunk).await.expect("there is room");
+        home.on(NAS).node.services().repair.deps().references.put(chunk).await.expect("there is room");
     }
     sleep(Duration::from_secs(60)).await;
     assert_eq!(awaited(&home), BTreeSet::new());
@@ -101,7 +101,7 @@ async fn giving_up_needs_every_name_and_outlasts_a_restart() {
 
     home.restart_with(NAS, |_| ()).await;
     until("only one name is awaited", async || Vec::from_iter(awaited(&home)) == names[..1]).await;
-    assert_eq!(home.on(NAS).library.services().repair.long_unreadable_names(), awaited(&home), "its time goes on");
+    assert_eq!(home.on(NAS).node.services().repair.long_unreadable_names(), awaited(&home), "its time goes on");
     let before = home.stored(NAS).await.len();
     home.on(NAS).command::<GcRequest>(json!({ "give_up": names[..1] })).await.expect("it runs");
     assert!(home.stored(NAS).await.len() < before);

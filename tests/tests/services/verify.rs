@@ -162,7 +162,7 @@ async fn a_reported_file_keeps_its_finding_and_its_stored_version_until_the_user
         }
         let sync = format!("sync ~/{top} --name docs {options}");
         assert!(try_run(&mut home, DESK, &sync).await.is_err(), "{options} {steps:?}");
-        let differing = home.on(DESK).library.status().report().folders.remove(0).differing;
+        let differing = home.on(DESK).node.status().report().folders.remove(0).differing;
         assert!(matches!(&differing[..], [one] if one.path.ends_with(file)), "{options} {steps:?}: {differing:?}");
         home.wait_for_file(&format!("docs/{file}"), "stored\n").await;
 
@@ -289,7 +289,7 @@ async fn damage_beyond_what_a_folder_can_list_is_found_once_the_rest_is_resolved
         let top = home.machines.home(NAS, "docs").canonicalize().expect("it exists");
         names.iter().for_each(|name| set_overlooked(&top.join(name), is_overlooked));
     };
-    let differing = |home: &Household| home.on(NAS).library.services().sync.list().remove(0).differences;
+    let differing = |home: &Household| home.on(NAS).node.services().sync.list().remove(0).differences;
     write_all(&home, &names, "stored");
     run(&mut home, NAS, "sync ~/docs").await;
     overlook_all(&home, &names, true);
@@ -317,7 +317,7 @@ async fn the_daemon_verifies_each_folder_within_the_scrub_period() {
         let mut home = Household::found_with(2, |settings| settings.scrub_period = PERIOD).await;
         home.sh(DESK, "put file 1");
         run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
-        let differing = || home.on(DESK).library.status().report().folders.remove(0).differing;
+        let differing = || home.on(DESK).node.status().report().folders.remove(0).differing;
         home.sh(DESK, "put file 2");
         sleep(2 * PERIOD).await;
         assert_eq!(differing(), [], "an ordinary change is no finding");

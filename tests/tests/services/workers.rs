@@ -70,7 +70,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
 ];
 
 fn set_fault(client: &Client, worker: &'static str, fault: Option<WorkerFault>) {
-    client.library.services().workers.set_fault(worker, fault);
+    client.node.services().workers.set_fault(worker, fault);
 }
 
 /// Returns the summaries of a machine's findings about its own workers.
@@ -90,14 +90,14 @@ fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<String>>> {
         }
         ready(Ok(())).boxed()
     });
-    client.library.send_alerts([("test", send)].into());
+    client.node.send_alerts([("test", send)].into());
     inbox
 }
 
 fn count_heartbeats(client: &Client) -> Arc<AtomicUsize> {
     let beats = Arc::new(AtomicUsize::new(0));
     let counted = beats.clone();
-    client.library.send_heartbeats(Box::new(move || {
+    client.node.send_heartbeats(Box::new(move || {
         counted.fetch_add(1, Ordering::Relaxed);
         ready(Ok(())).boxed()
     }));
@@ -133,9 +133,9 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     let nas = home.on(NAS);
     nas.http(Login::Drive, "PUT /dav/drive/new", "new").await.expect("it is acknowledged");
     home.put(NAS, "edited/new", "new").await;
-    nas.library.end_login("lost".to_owned()).await.expect("it is saved");
-    nas.library.services().catalogue.member_list().notify();
-    nas.library.fs().past().review_erasures();
+    nas.node.end_login("lost".to_owned()).await.expect("it is saved");
+    nas.node.services().catalogue.member_list().notify();
+    nas.node.fs().past().review_erasures();
     for number in 0..900 {
         home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
     }
@@ -145,7 +145,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
     let request = json!({ "name": "usb", "location": location, "choices": { "only": ["edited"] } });
     nas.command::<BackupAddRequest>(request).await.expect("it is added");
-    let recovery = nas.library.data_dir().join("recovery.txt");
+    let recovery = nas.node.data_dir().join("recovery.txt");
     let rotate = ["network", "rotate", "--recovery-file", utf8(&recovery)];
     Follower::new(&mut home.machines, NAS).run(NAS, &rotate).await.expect("there is a new key");
     receive_alerts(&home.on(DESK));
@@ -157,7 +157,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
         let expected = broken.map(|(_, _, work)| format!("{label} is not {work}, because {because}")).collect();
         assert_eq!(stalls(&home.on(machine)).await, expected);
         assert!(!home.on(machine).is_safe().await);
-        for worker in home.on(machine).library.services().workers.list() {
+        for worker in home.on(machine).node.services().workers.list() {
             assert!(!worker.is_driven || WORKERS.iter().any(|row| row.0 == worker.name), "no row for {worker:?}");
         }
     }
@@ -282,7 +282,7 @@ async fn live_a_month(date: SimulatedDate) {
         for _ in 0..minutes {
             clock::jump().await;
             for client in &clients {
-                assert_eq!(client.library.status().stalled_workers(), [], "on day {day}");
+                assert_eq!(client.node.status().stalled_workers(), [], "on day {day}");
             }
         }
     };

@@ -143,7 +143,7 @@ pub(super) struct ReferenceTarget {
     origin: Option<String>,
     base: Option<(String, BaseVersion)>,
     stated_bytes: Option<u64>,
-    path: Vec<String>,
+    pub(super) path: Vec<String>,
 }
 
 impl ReferenceTarget {

@@ -6,6 +6,7 @@
 
 mod chunks;
 mod counters;
+mod dht;
 mod facts;
 mod folders;
 mod forget;

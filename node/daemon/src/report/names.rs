@@ -22,6 +22,7 @@ pub struct CopiesLine {
 
 /// A conflicting version, which was saved independently of the version that a name resolves to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct OtherVersion {
     /// Peer id of the publishing machine.
     pub publisher: String,

@@ -27,6 +27,7 @@ pub struct NetworkReport {
 
 /// A machine's peer id and label.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LabelledPeer {
     /// The machine's peer id.
     pub peer_id: String,

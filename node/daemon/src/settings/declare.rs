@@ -120,6 +120,7 @@ macro_rules! declare_settings {
     ) => {
         /// Validated settings of a daemon. Most fields are the daemon's option of the same name.
         #[derive(Clone, Debug)]
+        #[non_exhaustive]
         pub struct Settings {
             $( $(#[doc = $doc])+ pub $name: $type, )*
             $( $(#[doc = $help])+ pub $field: $field_type, )*

@@ -11,6 +11,7 @@ pub mod cat;
 pub mod conflicts;
 pub mod connect;
 pub mod copies;
+pub mod dht;
 pub mod diff;
 pub mod drain;
 pub mod edit;
@@ -228,6 +229,8 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<verify::VerifyRequest>();
     registry.register::<verify::VerifyReferenceRequest>();
     registry.register::<peers::PeersRequest>();
+    registry.register::<dht::RoutingTableRequest>();
+    registry.register::<dht::LookupRequest>();
     registry.register::<connect::ConnectRequest>();
     registry.register::<status::StatusRequest>();
     registry.register::<status::DismissRequest>();

@@ -7,9 +7,8 @@ use p2p_node_daemon::{
     report::{
         AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, ConfirmedCopies, DirectoryLine, DiskState,
         DiskStatus, DrainReport, EntryKind, GcReport, Got, LocalChunk, ManifestCheck, NetworkMember, NetworkReport,
-        PeerLine, PinReport, PinnedBy, PlacementLine, ProgressReport, ReplicationStatus, SkippedFile, StatCopies,
-        StatReport, StatusReport, TaskReport, TransferTotals, UnpinReport, Update, VerifyDagReport, VerifyReport,
-        VersionLine,
+        PeerLine, PinReport, PinnedBy, PlacementLine, ProgressReport, ReplicationStatus, StatCopies, StatReport,
+        StatusReport, TaskReport, TransferTotals, UnpinReport, Update, VerifyDagReport, VerifyReport, VersionLine,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -31,52 +30,20 @@ fn golden<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: 
     assert_eq!(&serde_json::from_str::<T>(json).expect("it is read back"), value);
 }
 
-fn copies() -> ConfirmedCopies {
-    ConfirmedCopies { wanted: 3, min: 2 }
+/// Asserts that `json` is read as a `T` and written again unchanged, for the types that have no literal.
+#[track_caller]
+fn round_trips<T: Serialize + DeserializeOwned>(json: &str) {
+    let value: T = serde_json::from_str(json).expect("it is read");
+    assert_eq!(serde_json::to_string(&value).expect("it encodes"), json);
 }
 
 #[test]
 fn add_and_get() {
-    let mut added = Added {
-        attributes: None,
-        unmatched: Vec::new(),
-        stored_as: None,
-        cid: "c".into(),
-        key: None,
-        path: "a.txt".into(),
-        size: 1,
-        chunks: 2,
-        chunks_new: 3,
-        replicas: copies(),
-        seconds: 0.25,
-        warnings: Vec::new(),
-        short: None,
-        skipped: Vec::new(),
-        notes: Vec::new(),
-    };
     let plain = r#"{"cid":"c","path":"a.txt","size":1,"chunks":2,"chunks_new":3,"replicas":{"wanted":3,"min":2},"seconds":0.25}"#;
-    golden(&added, plain);
-    added.warnings = vec!["w".into()];
-    added.short = Some("s".into());
-    golden(&added, &plain.replace("0.25}", r#"0.25,"warnings":["w"],"short":"s"}"#));
-    (added.warnings, added.short) = (Vec::new(), None);
-    added.skipped = vec![SkippedFile { path: "a/b".into(), reason: "r".into() }];
-    added.notes = vec!["n".into()];
-    golden(&added, &plain.replace("0.25}", r#"0.25,"skipped":[{"path":"a/b","reason":"r"}],"notes":["n"]}"#));
-    golden(
-        &Got {
-            notes: Vec::new(),
-            others: Vec::new(),
-            cid: "c".into(),
-            path: "/p".into(),
-            size: 1,
-            seconds: 2.5,
-            chunks: 3,
-            from: BTreeMap::from([("12D3".to_owned(), 4)]),
-            labels: BTreeMap::from([("12D3".to_owned(), "nas".to_owned())]),
-            skipped: Vec::new(),
-            aside: None,
-        },
+    round_trips::<Added>(plain);
+    round_trips::<Added>(&plain.replace("0.25}", r#"0.25,"warnings":["w"],"short":"s"}"#));
+    round_trips::<Added>(&plain.replace("0.25}", r#"0.25,"skipped":[{"path":"a/b","reason":"r"}],"notes":["n"]}"#));
+    round_trips::<Got>(
         r#"{"cid":"c","path":"/p","size":1,"seconds":2.5,"chunks":3,"from":{"12D3":4},"labels":{"12D3":"nas"}}"#,
     );
 }
@@ -149,7 +116,7 @@ fn gc_and_drain() {
             draining: true,
             chunks: 1,
             bytes: 2,
-            replicas: Some(ConfirmedCopies { wanted: 3, min: 2 }),
+            replicas: Some(ConfirmedCopies::new(3, 2)),
             seconds: 0.5,
         },
         r#"{"draining":true,"chunks":1,"bytes":2,"replicas":{"wanted":3,"min":2},"seconds":0.5}"#,
@@ -249,73 +216,29 @@ fn status_and_peers() {
         },
         r#"{"name":"home","private":true,"members":[{"peer_id":"12D3","label":"nas","last_seen":"2026-01-02T03:04:05Z","this":true}],"key_version":1}"#,
     );
-    let mut peer = PeerLine {
-        peer_id: "12D3".into(),
-        label: None,
-        addresses: vec!["/ip4/1".into()],
-        latency: Some(0.002),
-        agent: Some("p2p-node/0.1.0".into()),
-        source: "mdns".into(),
-        path: "direct".into(),
-    };
-    golden(
-        &peer,
+    round_trips::<PeerLine>(
         r#"{"peer_id":"12D3","addresses":["/ip4/1"],"latency":0.002,"agent":"p2p-node/0.1.0","source":"mdns","path":"direct"}"#,
     );
-    peer.latency = None;
-    peer.agent = None;
-    golden(
-        &peer,
+    round_trips::<PeerLine>(
         r#"{"peer_id":"12D3","addresses":["/ip4/1"],"latency":null,"agent":null,"source":"mdns","path":"direct"}"#,
     );
 }
 
 #[test]
 fn ls_and_watch() {
-    let mut line = CatalogueLine {
-        others: Vec::new(),
-        name: "n".into(),
-        cid: "c".into(),
-        kind: EntryKind::File,
-        size: 1,
-        publisher: "12D3".into(),
-        publisher_label: Some("nas".into()),
-        version: 2,
-        updated: "2026-01-02T03:04:05Z".into(),
-        pinned: None,
-        incomplete: false,
-    };
     let plain = r#"{"name":"n","cid":"c","kind":"file","size":1,"publisher":"12D3","publisher_label":"nas","version":2,"updated":"2026-01-02T03:04:05Z"}"#;
-    golden(&line, plain);
-    line.pinned = Some(PinnedBy::Name);
-    golden(&line, &plain.replace(r#"Z"}"#, r#"Z","pinned":"name"}"#));
-    golden(
-        &DirectoryLine { others: Vec::new(), name: "n".into(), cid: "c".into(), kind: EntryKind::Symlink, size: 1 },
-        r#"{"name":"n","cid":"c","kind":"symlink","size":1}"#,
-    );
-    golden(
-        &Update {
-            event: "added".into(),
-            cid: "c".into(),
-            name: "n".into(),
-            size: 1,
-            publisher: "12D3".into(),
-            publisher_label: None,
-            version: 2,
-            time: "2026-01-02T03:04:05Z".into(),
-            position: 3,
-        },
+    round_trips::<CatalogueLine>(plain);
+    round_trips::<CatalogueLine>(&plain.replace(r#"Z"}"#, r#"Z","pinned":"name"}"#));
+    round_trips::<DirectoryLine>(r#"{"name":"n","cid":"c","kind":"symlink","size":1}"#);
+    round_trips::<Update>(
         r#"{"event":"added","cid":"c","name":"n","size":1,"publisher":"12D3","version":2,"time":"2026-01-02T03:04:05Z","position":3}"#,
     );
 }
 
 #[test]
 fn rm_restore_and_history() {
-    let mut changed =
-        Changed { restored: None, cid: "c".into(), name: "n".into(), version: 2, warnings: Vec::new(), short: None };
-    golden(&changed, r#"{"cid":"c","name":"n","version":2}"#);
-    changed.short = Some("s".into());
-    golden(&changed, r#"{"cid":"c","name":"n","version":2,"short":"s"}"#);
+    round_trips::<Changed>(r#"{"cid":"c","name":"n","version":2}"#);
+    round_trips::<Changed>(r#"{"cid":"c","name":"n","version":2,"short":"s"}"#);
     let mut line = VersionLine {
         device: None,
         current: false,

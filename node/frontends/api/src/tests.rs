@@ -17,10 +17,11 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_content::{inspect, inspect::DagStat};
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
-    report::{AddOptions, Added, CatalogueLine, ConfirmedCopies, EntryKind, Got, LocalChunk, Update},
+    report::{AddOptions, Added, CatalogueLine, Got, LocalChunk, Update},
 };
 use p2p_node_util::worker::TaskGroup;
 use p2p_protocol::{Cid, Codec};
+use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::Notify,
@@ -96,24 +97,16 @@ impl FakeNode {
     }
 }
 
+/// Builds a report that has no literal, because it is non-exhaustive.
+fn report<T: serde::de::DeserializeOwned>(json: serde_json::Value) -> T {
+    serde_json::from_value(json).expect("a valid report")
+}
+
 fn added(path: String, size: u64) -> Added {
-    Added {
-        attributes: None,
-        unmatched: Vec::new(),
-        stored_as: None,
-        cid: "bafy".to_owned(),
-        key: None,
-        path,
-        size,
-        chunks: 1,
-        chunks_new: 1,
-        replicas: ConfirmedCopies { wanted: 3, min: 2 },
-        seconds: 0.5,
-        warnings: vec!["two of three".to_owned()],
-        short: None,
-        skipped: Vec::new(),
-        notes: Vec::new(),
-    }
+    report(json!({
+        "cid": "bafy", "path": path, "size": size, "chunks": 1, "chunks_new": 1, "replicas": { "wanted": 3, "min": 2 },
+        "seconds": 0.5, "warnings": ["two of three"],
+    }))
 }
 
 impl CommandHandler for FakeNode {
@@ -160,20 +153,8 @@ impl FakeNode {
         }
         if let Some(get) = command.downcast_ref::<GetRequest>() {
             self.seen().get = Some(get.clone());
-            let from = BTreeMap::new();
-            return ready_items(vec![Got {
-                notes: Vec::new(),
-                others: Vec::new(),
-                cid: "c".into(),
-                path: "/p".into(),
-                size: 1,
-                seconds: 0.1,
-                chunks: 1,
-                from,
-                labels: BTreeMap::new(),
-                skipped: Vec::new(),
-                aside: None,
-            }]);
+            let got = json!({ "cid": "c", "path": "/p", "size": 1, "seconds": 0.1, "chunks": 1, "from": {} });
+            return ready_items(vec![report::<Got>(got)]);
         }
         if let Some(CatRequest { reference, offset, length, .. }) = command.downcast_ref() {
             let piece = || any(ContentPiece(vec![b'x'; 3 << 20].into()));
@@ -188,18 +169,11 @@ impl FakeNode {
             return ready(content).boxed();
         }
         if command.is::<LsRequest>() {
-            let line = |n| CatalogueLine {
-                others: Vec::new(),
-                name: format!("n{n}"),
-                cid: "c".into(),
-                kind: EntryKind::File,
-                size: n,
-                publisher: "p".into(),
-                publisher_label: None,
-                version: 1,
-                updated: "t".into(),
-                pinned: None,
-                incomplete: false,
+            let line = |n: u64| {
+                report::<CatalogueLine>(json!({
+                    "name": format!("n{n}"), "cid": "c", "kind": "file", "size": n, "publisher": "p", "version": 1,
+                    "updated": "t",
+                }))
             };
             return ready_items((0..1000).map(line).collect());
         }
@@ -226,17 +200,10 @@ impl FakeNode {
         }
         if command.is::<WatchRequest>() {
             let running = self.track_running();
-            let update = Update {
-                event: "added".into(),
-                cid: "c".into(),
-                name: "n".into(),
-                size: 1,
-                publisher: "p".into(),
-                publisher_label: None,
-                version: 1,
-                time: "t".into(),
-                position: 1,
-            };
+            let update: Update = report(json!({
+                "event": "added", "cid": "c", "name": "n", "size": 1, "publisher": "p", "version": 1, "time": "t",
+                "position": 1,
+            }));
             let endless = items(vec![update]).chain(stream::pending()).map(move |u| (u, &running).0);
             return ready(Ok(endless.boxed())).boxed();
         }

@@ -97,7 +97,7 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
     Some(EntryTimeline {
         reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
         target: fs.edit_reference(name, line.current()),
-        owner: owner.map(|owner| LabelledPeer { peer_id: owner.to_string(), label: fs.label(&owner) }),
+        owner: owner.map(|owner| LabelledPeer::new(&owner, fs.label(&owner))),
         changeable: !scope.read_only && fs.may_change(line.current()),
         heads: [line.current()].into_iter().chain(line.others()).filter(|head| scope.shows(head)).map(head).collect(),
     })

@@ -143,6 +143,8 @@ const GRANTS: &[Grant] = &[
     Grant {
         to: BROWSERS,
         routes: &[
+            "/api/v1/dht",
+            "/api/v1/dht-lookup",
             "/api/v1/live",
             "/api/v1/peers",
             "/api/v1/stat-local",

@@ -18,7 +18,6 @@ use p2p_node_vfs::{
     Fs,
     upload::{StagedUpload, UploadOutcome, UploadPlace},
 };
-use p2p_protocol::{Cid, Codec, seal::RootKey};
 use tokio::time::Instant;
 
 pub(crate) use self::jobs::UploadJobs;
@@ -49,26 +48,20 @@ fn stopping() -> Error {
 
 /// Describes an upload in the same format as the result of `add`.
 fn describe(fs: &Fs, upload: &StagedUpload, place: UploadPlace, began: Instant) -> Added {
-    let root = upload.link.cid;
-    let key = upload.key.clone().map(|key| RootKey { codec: root.codec, key });
     let receipt = if let UploadOutcome::Added(receipt) = &place.outcome { Some(receipt) } else { None };
-    let changed = receipt.map(|receipt| receipt::plain(fs, receipt));
     let report = receipt.and_then(|receipt| receipt.report.as_ref()).unwrap_or(&upload.report);
-    Added {
-        cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),
-        key: key.map(|key| key.to_text().to_string()),
-        path: upload.path.join("/"),
-        size: upload.size,
-        chunks: upload.chunks,
-        chunks_new: upload.chunks_new,
-        replicas: ConfirmedCopies { wanted: upload.replicas, min: report.min },
-        seconds: began.elapsed().as_secs_f64(),
-        short: changed.as_ref().and_then(|changed| changed.short.clone()),
-        warnings: changed.map(|changed| changed.warnings).unwrap_or_default(),
-        skipped: Vec::new(),
-        notes: receipt.map(|receipt| receipt::notes(fs, receipt)).unwrap_or_default(),
-        stored_as: place.reference,
-        unmatched: Vec::new(),
-        attributes: None,
+    let replicas = ConfirmedCopies::new(upload.replicas, report.min);
+    let mut added = Added::new(upload.link.cid, upload.key.clone(), upload.path.join("/"), replicas);
+    added.size = upload.size;
+    added.chunks = upload.chunks;
+    added.chunks_new = upload.chunks_new;
+    added.seconds = began.elapsed().as_secs_f64();
+    if let Some(receipt) = receipt {
+        let changed = receipt::plain(fs, receipt);
+        added.short = changed.short;
+        added.warnings = changed.warnings;
+        added.notes = receipt::notes(fs, receipt);
     }
+    added.stored_as = place.reference;
+    added
 }

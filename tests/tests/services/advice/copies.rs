@@ -6,7 +6,7 @@ use crate::machines::LAPTOP;
 #[tokio::test(start_paused = true)]
 async fn a_newcomer_that_reaches_no_one() {
     let mut home = with_docs(1).await;
-    let code = home.on(NAS).library.join_code().map(p2p_protocol::admission::Admission::Invited);
+    let code = home.on(NAS).node.join_code().map(p2p_protocol::admission::Admission::Invited);
     home.machines.kill(NAS).await;
     home.machines.add(None, |settings| settings.network.clone_from(&code)).await;
     user(&mut home, DESK).cure(FindingKind::NeverConnected).await;
@@ -254,7 +254,7 @@ async fn a_lock_out_keeps_both_sides_of_a_conflict() {
     home.machines.start(DESK).await;
     sleep(4 * MOMENT).await;
     let heads = |home: &Household| {
-        let shared = home.on(NAS).library.fs().named("docs");
+        let shared = home.on(NAS).node.fs().named("docs");
         Vec::from_iter(shared.active().flat_map(|line| line.heads()).map(|head| head.root))
     };
     let before = heads(&home);

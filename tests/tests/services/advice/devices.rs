@@ -76,7 +76,7 @@ fn own_certificate_changes_only_by_command() {
     with_date(async |date| {
         let mut home = with_docs(1).await;
         home.machines.settings(NAS).https = true;
-        let report = |home: &Household| home.on(NAS).library.https().expect("it is on").report().expect("it has one");
+        let report = |home: &Household| home.on(NAS).node.https().expect("it is on").report().expect("it has one");
         home.restart_with(NAS, |_| {}).await;
         let first = report(&home);
         date.set(date::since_epoch() + 785 * DAY);
@@ -85,7 +85,7 @@ fn own_certificate_changes_only_by_command() {
         date.set(date::since_epoch() + 5 * DAY);
         user(&mut home, NAS).cure(FindingKind::CertificateUnfit).await;
         assert_ne!(report(&home).fingerprint, first.fingerprint);
-        fs::write(home.on(NAS).library.data_dir().join("https.pem"), "").unwrap();
+        fs::write(home.on(NAS).node.data_dir().join("https.pem"), "").unwrap();
         home.restart_with(NAS, |_| {}).await;
         user(&mut home, NAS).cure(FindingKind::CertificateUnfit).await;
     });
@@ -102,7 +102,7 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     home.machines.settings(NAS).https_cert = Some(chain);
     home.machines.settings(NAS).https_key = Some(key.clone());
     home.restart_with(NAS, |_| {}).await;
-    let https = home.on(NAS).library.https().expect("it is on").clone();
+    let https = home.on(NAS).node.https().expect("it is on").clone();
     home.write(NAS, "chain.pem", &new.cert.pem());
     let finish = |_: &Act| https.names("old.example") && fs::write(&key, new.signing_key.serialize_pem()).is_ok();
     let finding = user(&mut home, NAS).by_hand(finish).within(8 * MOMENT).cure(FindingKind::CertificateUnfit).await;

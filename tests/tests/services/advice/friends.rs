@@ -50,7 +50,7 @@ async fn back_up(owner: &mut Household, code: &str, options: &str) -> String {
 }
 
 async fn kept(keeper: &Household) -> FriendLine {
-    keeper.on(NAS).library.friends().list().await.remove(0)
+    keeper.on(NAS).node.friends().list().await.remove(0)
 }
 
 async fn directory(keeper: &Household) -> PathBuf {
@@ -92,7 +92,7 @@ async fn after_a_fire_a_new_code_and_the_recovery_code_restore_everything() {
     let code = offer(&mut keeper, "--size 100M").await;
     let password = back_up(&mut owner, &code, "").await;
 
-    let [own, other] = [&owner, &keeper].map(|home| home.on(NAS).library);
+    let [own, other] = [&owner, &keeper].map(|home| home.on(NAS).node);
     assert!(!contains_any(other.data_dir(), &["love-letters", "my dearest", own.network_id(), &password]));
     assert!(!contains_any(own.data_dir(), &[other.network_id()]));
     assert!(JoinCode::parse(&code).is_err());
@@ -161,7 +161,7 @@ async fn the_keeper_stores_nothing_that_is_forbidden() {
     back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "--every 30d").await;
     let repository = directory(&keeper).await;
     let before = snapshot(&repository);
-    let attempts = owner.on(NAS).library.backups().service().write_forbidden_files("next-door").await.expect("it runs");
+    let attempts = owner.on(NAS).node.backups().service().write_forbidden_files("next-door").await.expect("it runs");
     let is_refused = |attempt: &Result<_, _>| matches!(attempt, Err(BackupError::Refused { .. }));
     assert!(attempts.len() == 4 && attempts.iter().all(is_refused), "{attempts:?}");
     assert!(snapshot(&repository) == before);
@@ -178,7 +178,7 @@ fn a_rewind_undoes_the_deletion_of_everything_after_31_days() {
         sleep(MOMENT).await;
         add_random(&owner, "film", 2, MIB).await;
         run(&mut owner, NAS, "backup run next-door").await;
-        owner.on(NAS).library.backups().service().delete_everything("next-door").await.expect("it may delete");
+        owner.on(NAS).node.backups().service().delete_everything("next-door").await.expect("it may delete");
         let repository = directory(&keeper).await;
         assert_eq!(files_below(&repository.join("keys")).len(), 0);
         keeper.restart_with(NAS, |_| ()).await;
@@ -217,7 +217,7 @@ fn dismissed_deletions_are_freed_after_30_days_of_running() {
         back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "--every 900d").await;
         let before = rfc3339_in(Duration::ZERO);
         sleep(MOMENT).await;
-        owner.on(NAS).library.backups().service().delete_everything("next-door").await.expect("it may delete");
+        owner.on(NAS).node.backups().service().delete_everything("next-door").await.expect("it may delete");
         keeper.join(NAS).await;
         keeper.save(NAS, "own", "text").await;
         keeper.machines.kill(DESK).await;
@@ -350,14 +350,14 @@ fn the_writer_learns_that_the_keeper_has_removed_the_friend() {
             let mut owner = with_docs(1).await;
             let mut keeper = Household::found_next_door(2).await;
             back_up(&mut owner, &offer(&mut keeper, "--size 100M").await, "--every 90d").await;
-            let friends = keeper.on(NAS).library.data_dir().join("friends");
+            let friends = keeper.on(NAS).node.data_dir().join("friends");
             if offline_days.is_some() {
                 owner.machines.kill(NAS).await;
             }
             run(&mut keeper, NAS, "friend rm neighbours --yes").await;
             if let Some(days) = offline_days {
                 keeper.restart_with(NAS, |_| ()).await;
-                assert!(keeper.on(NAS).library.friends().list().await.is_empty());
+                assert!(keeper.on(NAS).node.friends().list().await.is_empty());
                 assert!(!files_below(&friends).is_empty());
                 pass_days(date, days).await;
                 owner.machines.start(NAS).await;

@@ -292,7 +292,7 @@ async fn a_machine_that_uses_a_number_again_hides_no_snapshot() {
     assert!(restore(&home, NAS).await[0].ahead);
     home.wait_for_file("films (restored)/last", "the last cut").await;
 
-    let fs = home.on(NAS).library.fs().clone();
+    let fs = home.on(NAS).node.fs().clone();
     assert_eq!(fs.current_named("films (restored)").await.unwrap().terms().policy.keep, Some(100));
     // Backups of release 0.3 recorded neither the origin nor the publisher.
     let trace = |version| p2p_node::vfs::FolderTrace { name: "films".to_owned(), origin: None, version };

@@ -59,7 +59,7 @@ async fn a_version_stays_unconfirmed_after_a_crash_during_its_confirmation() {
     home.machines.set_link(LinkProfile { latency: Duration::from_millis(400), ..NEAR });
     home.write(DESK, "docs/late", "late");
     flush_watches();
-    while home.on(DESK).library.fs().find_version("docs").expect("it exists").0.version == 1 {
+    while home.on(DESK).node.fs().find_version("docs").expect("it exists").0.version == 1 {
         sleep(Duration::from_millis(50)).await;
     }
     sleep(Duration::from_millis(200)).await;
@@ -224,7 +224,7 @@ async fn a_change_that_waits_for_its_turn_is_shown_without_a_warning() {
     let mut home = with_docs(MachineRole::Full).await;
     sleep(MOMENT).await;
     arrange(&mut home, Doubt::UnsavedChange).await;
-    let status = home.on(DESK).library.status().report();
+    let status = home.on(DESK).node.status().report();
     assert_eq!((status.folders[0].state, status.folders[0].unsaved), (SyncState::Saving, true));
     assert!(home.on(DESK).is_safe().await);
 }

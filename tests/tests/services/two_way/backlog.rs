@@ -9,7 +9,7 @@ const SIXTY_FILES: &str = "for d in 1 2 3/a 3/b; do for f in $(seq 15); do put $
 
 impl Household {
     fn limit_batches(&self) {
-        self.on(DESK).library.services().sync.batch_limit().set(BATCH_FILES);
+        self.on(DESK).node.services().sync.batch_limit().set(BATCH_FILES);
     }
 
     /// Returns the number of files in each version, the oldest first.

@@ -67,7 +67,7 @@ async fn a_restored_folder_asks_about_its_work_trees_too() {
 async fn files_that_another_machine_deletes_too_leave_the_question() {
     let home = Household::two_way(FILES).await;
     assert_eq!(home.change(PI, "rm -r downloads").await.state, SyncState::DeletionsWait);
-    let summary = || home.on(PI).library.folders().list().remove(0).condition;
+    let summary = || home.on(PI).node.folders().list().remove(0).condition;
     home.change(DESK, "rm downloads/2025/1?").await;
     until("ten have left it", async || format!("{:?}", summary()).contains("count: 90")).await;
     home.change(DESK, "rm -r downloads").await;

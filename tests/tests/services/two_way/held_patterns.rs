@@ -204,7 +204,7 @@ async fn a_moved_folder_keeps_its_given_patterns() {
 
         let moved = folder.home.machines.home(DESK, "moved");
         folder.sync(json!({ "path": moved, "options": { "exclude": ["key", "tax", "diary"] } })).await;
-        folder.home.on(DESK).library.folders().stop(&moved).await.unwrap();
+        folder.home.on(DESK).node.folders().stop(&moved).await.unwrap();
         folder.home.sh(DESK, "mv ../moved/* .; put diary secret");
         folder.sync(json!({ "yes": true })).await;
         assert_eq!(folder.home.stored_docs().await, "k=0");

@@ -38,7 +38,7 @@ impl Household {
     }
 
     fn uses_files(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.on(DESK).library.data_dir().join("uses")).into_iter().flatten();
+        let entries = fs::read_dir(self.on(DESK).node.data_dir().join("uses")).into_iter().flatten();
         entries.map(|entry| entry.expect("a readable directory").path()).collect()
     }
 
@@ -55,7 +55,7 @@ impl Household {
 
         let scratch = tempfile::tempdir().expect("a directory");
         let (_, saved) = SavedChunks::load(path, DistinctChunks::new(scratch.path())).expect("whole");
-        let listed = self.on(DESK).library.services().catalogue.by_name("docs")[0].chunks;
+        let listed = self.on(DESK).node.services().catalogue.by_name("docs")[0].chunks;
         assert_eq!(saved.count().expect("it reads"), listed, "the file has the counts of the new version");
         let inode = |status: io::Result<fs::Metadata>| status.expect("it exists").ino();
         before.is_none_or(|before| inode(before.metadata()) != inode(fs::metadata(path)))
@@ -63,7 +63,7 @@ impl Household {
 
     /// Opens the only unlinked temporary file in a machine's scratch directory, which holds the folder's state.
     fn shelf(&self, machine: Machine) -> fs::File {
-        let scratch = self.on(machine).library.data_dir().join("tmp").canonicalize().expect("it exists");
+        let scratch = self.on(machine).node.data_dir().join("tmp").canonicalize().expect("it exists");
         let open = fs::read_dir("/proc/self/fd").expect("Linux").flatten().map(|entry| entry.path());
         let is_scratch = |path: &PathBuf| fs::read_link(path).is_ok_and(|target| target.starts_with(&scratch));
         let [path] = &Vec::from_iter(open.filter(is_scratch))[..] else { panic!("the state is not in one file") };

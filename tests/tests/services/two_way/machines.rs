@@ -170,7 +170,7 @@ async fn a_damaged_record_is_reported_and_its_advice_works() {
 async fn a_name_that_was_begun_anew_gets_no_old_files_unasked() {
     let mut home = Household::two_way("put old 1").await;
     home.stop_docs(DESK).await;
-    home.on(DESK).library.remove("docs").await.expect("it is removed");
+    home.on(DESK).library().remove("docs").await.expect("it is removed");
     home.sh(DESK, "rm -r old .p2p-sync; put new 1");
     home.sync(DESK).await;
     sleep(MERGE_TIME).await;

@@ -69,7 +69,7 @@ impl FolderWithOptions {
     }
 
     async fn stop(&self) {
-        self.desk.home.on(DESK).library.folders().stop(&self.path).await.expect("it stops");
+        self.desk.home.on(DESK).node.folders().stop(&self.path).await.expect("it stops");
     }
 
     /// Moves the folder by copying its files, as between disks. The copy has a new inode, and lacks a two-way folder's
@@ -145,7 +145,7 @@ async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, ex
 
         let client = folder.desk.home.on(DESK);
         assert_eq!(summary(&client.tree(&line.name).await.expect("it is whole")), expected_files, "{event:?}");
-        let head = client.library.fs().view(&line.name).await.expect("it exists").tree().head.clone();
+        let head = client.node.fs().view(&line.name).await.expect("it exists").tree().head.clone();
         assert_eq!((head.wrapped_key.is_some(), head.replicas), (true, 1), "{event:?}");
         assert!(is_two_way || !head.terms().policy.preserve, "{event:?}");
     }

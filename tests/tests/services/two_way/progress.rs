@@ -139,7 +139,7 @@ async fn files_that_move_together_with_a_film_are_never_missing_and_raise_no_que
         assert_eq!(folder.stored_size("film").await, None);
         for version in first..=folder.home.version().await {
             let has = async |name| {
-                folder.home.on(NAS).library.fs().resolve(&format!("docs@{version}/{name}"), false).await.is_ok()
+                folder.home.on(NAS).node.fs().resolve(&format!("docs@{version}/{name}"), false).await.is_ok()
             };
             assert!(has("film").await || has("moved-film").await, "version {version} lacks the film");
         }

@@ -47,6 +47,19 @@ impl NodeStatus<'_> {
         connected.map(|(peer, ..)| peer).chain(self.space().map(|_| self.services.network.local())).collect()
     }
 
+    /// Waits until `count` other machines that store copies are connected. Returns `false` if the node stops first.
+    pub async fn storing_peers_connected(self, count: usize) -> bool {
+        let locate = &self.services.locate;
+        let mut changes = locate.changes();
+        let connected = async {
+            while locate.storing().iter().filter(|(_, is_connected, _)| *is_connected).count() < count {
+                changes.changed().await.ok()?;
+            }
+            Some(())
+        };
+        self.node.stopping().run_until_cancelled(connected).await.flatten().is_some()
+    }
+
     /// Dials a peer.
     pub async fn connect(self, address: Multiaddr) -> Result<PeerId> {
         Ok(self.services.network.dial(address, PeerSource::Manual).await?)

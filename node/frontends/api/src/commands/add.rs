@@ -13,7 +13,7 @@ use p2p_node_vfs::{
     AddSource, Author, CopyWait, Durability, Fs, KeyChoice, Transaction, TreeParent, TreeRequest,
     folder_base::{FolderId, identify_async},
 };
-use p2p_protocol::{Cid, Codec, chunker::ChunkerKind, seal::RootKey};
+use p2p_protocol::chunker::ChunkerKind;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
@@ -198,9 +198,10 @@ impl Adding<'_> {
             }
             let content = into.transaction.add(source, label, shown, read, progress).await?;
             let attributes = content.attributes.map(|root| root.to_string());
-            let added = describe(content, &into.transaction, options, shown, began);
+            let mut staged = describe(content, &into.transaction, options, shown, began);
+            staged.attributes = attributes;
             // Until the content is placed in the target folder, `stored_as` holds only its file name.
-            let staged = Added { stored_as: Some(label.to_owned()), attributes, ..added };
+            staged.stored_as = Some(label.to_owned());
             return if options.stage { Ok(staged) } else { into.put(fs, vec![staged], progress).await?.remove(0) };
         }
         let mut transaction = begin_tree(fs, options, folder).await?;
@@ -217,7 +218,10 @@ impl Adding<'_> {
         }
         added.notes.extend(receipt::removal_note(fs, &receipt).await);
         added.notes.extend(receipt::notes(fs, &receipt));
-        Ok(Added { seconds: began.elapsed().as_secs_f64(), warnings: changed.warnings, short: changed.short, ..added })
+        added.seconds = began.elapsed().as_secs_f64();
+        added.warnings = changed.warnings;
+        added.short = changed.short;
+        Ok(added)
     }
 }
 
@@ -233,22 +237,14 @@ fn describe(
     if transaction.replicas() > 1 {
         notes.extend(sites::backlog_note(report.bytes_for_sites, options));
     }
-    let key = transaction.key().map(|key| RootKey { codec: root.codec, key });
-    Added {
-        cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),
-        key: key.map(|key| key.to_text().to_string()),
-        path: shown.to_owned(),
-        size,
-        chunks,
-        chunks_new,
-        replicas: ConfirmedCopies { wanted: transaction.replicas(), min: report.min },
-        seconds: began.elapsed().as_secs_f64(),
-        warnings: Vec::new(),
-        short: None,
-        skipped: skipped.into_iter().map(SkippedFile::of).collect(),
-        notes,
-        stored_as: None,
-        unmatched,
-        attributes: None,
-    }
+    let replicas = ConfirmedCopies::new(transaction.replicas(), report.min);
+    let mut added = Added::new(root, transaction.key(), shown.to_owned(), replicas);
+    added.size = size;
+    added.chunks = chunks;
+    added.chunks_new = chunks_new;
+    added.seconds = began.elapsed().as_secs_f64();
+    added.skipped = skipped.into_iter().map(SkippedFile::of).collect();
+    added.notes = notes;
+    added.unmatched = unmatched;
+    added
 }

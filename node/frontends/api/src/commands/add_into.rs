@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
-    report::{AddOptions, Added, ConfirmedCopies},
+    report::{AddOptions, Added},
 };
 use p2p_node_util::{plain_text, progress::JobProgress};
 use p2p_node_vfs::{
@@ -92,14 +92,12 @@ impl TargetFolder {
                 1 => Some(format!("1 file was replaced at {stored_as}; {earlier} has the previous one")),
                 files => Some(format!("{files} files were replaced in {stored_as}; {earlier} has the previous ones")),
             });
-            Ok(Added {
-                stored_as: Some(stored_as),
-                replicas: ConfirmedCopies { min, ..added.replicas },
-                seconds: added.seconds + began.elapsed().as_secs_f64(),
-                warnings: std::mem::take(&mut changed.warnings),
-                short: changed.short.clone(),
-                ..added
-            })
+            added.stored_as = Some(stored_as);
+            added.replicas.min = min;
+            added.seconds += began.elapsed().as_secs_f64();
+            added.warnings = std::mem::take(&mut changed.warnings);
+            added.short.clone_from(&changed.short);
+            Ok(added)
         });
         Ok(outcomes.collect())
     }

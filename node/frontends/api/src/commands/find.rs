@@ -4,15 +4,16 @@ use p2p_node_content::{
     inspect::{NameFilter, ReadError},
     scanner::is_unlisted,
 };
-use p2p_node_daemon::{error::Error, node::LocalNode, report::FoundLine};
+use p2p_node_daemon::{
+    error::Error,
+    node::LocalNode,
+    report::{FoundLine, display_name},
+};
 use p2p_node_util::boxed;
 use p2p_node_vfs::{FsError, search::TreeMatches, tree::join_path};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, CommandResult, item_stream,
-    ls::{display_name, entry_kind},
-};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 
 /// Maximum number of matches if the request sets no limit.
 pub const DEFAULT_MATCHES: u32 = 1000;
@@ -94,7 +95,7 @@ fn lines(shown: String, root: String, TreeMatches { found, gaps }: TreeMatches) 
         reference: format!("{root}{path}"),
         path: format!("{shown}{path}"),
         cid: item.as_ref().map(|item| item.cid.to_string()),
-        kind: item.as_ref().map(|item| entry_kind(item.kind)),
+        kind: item.as_ref().map(|item| item.kind.into()),
         size: item.map_or(0, |item| item.size),
         skipped,
         unlisted: path.split('/').any(is_unlisted),

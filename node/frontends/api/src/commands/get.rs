@@ -58,7 +58,9 @@ impl ApiCommand for GetRequest {
             Err(why) => return Err(with_readable_version(fs, &reference, why).await),
         };
         let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
-        Ok(single_item(Got { others: others_of(node.fs(), &reference), ..Got::of(written, began.elapsed(), labels) }))
+        let mut got = Got::of(written, began.elapsed(), labels);
+        got.others = others_of(node.fs(), &reference);
+        Ok(single_item(got))
     }
 }
 

@@ -2,16 +2,13 @@
 
 use p2p_node_daemon::{
     node::LocalNode,
-    report::{VersionChanges, VersionLine, rfc3339},
+    report::{VersionChanges, VersionLine, display_name, rfc3339},
 };
 use p2p_node_vfs::{ChangeCounts, FileChangeKind, Fs, FsError, PathVersion};
 use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, CommandResult, item_stream,
-    ls::{display_name, entry_kind},
-};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 
 /// Request for `history NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -58,7 +55,7 @@ async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsErro
     let line = |(at, (PathVersion { version, path, moved_to, change, entry }, device))| VersionLine {
         device,
         cid: entry.link.cid.to_string(),
-        kind: entry_kind(entry.kind),
+        kind: entry.kind.into(),
         size: if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size },
         removed: change == FileChangeKind::Removed,
         current: at == 0 && change != FileChangeKind::Removed,
@@ -75,7 +72,7 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         name: display_name(version),
         version: version.version,
         cid: version.root.to_string(),
-        kind: entry_kind(version.kind),
+        kind: version.kind.into(),
         size: version.size,
         publisher: version.publisher.to_string(),
         publisher_label: fs.label(&version.publisher),

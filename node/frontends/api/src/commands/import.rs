@@ -85,8 +85,9 @@ impl ImportJob {
         let shown = whole.shown.clone();
         let adding =
             Adding { node: &self.node, options: &self.options, label: &self.label, shown: &shown, folder: None };
-        let added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
-        Ok(Some((Added { cid: root.to_string(), ..added }, self)))
+        let mut added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
+        added.cid = root.to_string();
+        Ok(Some((added, self)))
     }
 }
 

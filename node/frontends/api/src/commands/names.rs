@@ -5,17 +5,13 @@ use std::cmp::Reverse;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_daemon::{
     node::LocalNode,
-    report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, rfc3339},
+    report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, display_name, rfc3339},
 };
 use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedEntry, RemovedPath, tree::join_path};
 use p2p_protocol::catalogue::{ContentKind, MAX_TIME_MILLISECONDS, Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, CommandResult, item_stream,
-    ls::{display_name, entry_kind},
-    removed::removed_entry,
-};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, removed::removed_entry};
 
 /// Request for `ls --removed`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -98,7 +94,7 @@ fn path_line(fs: &Fs, current: &Publication, removed: RemovedPath) -> RemovedLin
         moved_to: None,
         name: join_path(&removed.name, &removed.path),
         cid: removed.entry.link.cid.to_string(),
-        kind: entry_kind(removed.entry.kind),
+        kind: removed.entry.kind.into(),
         size: removed.entry.content.size,
         publisher: current.publisher.to_string(),
         publisher_label: fs.label(&current.publisher),
@@ -119,7 +115,7 @@ fn dropped_line(fs: &Fs, dropped: &DroppedVersion) -> RemovedLine {
         moved_to: None,
         name: format!("{}@{}", display_name(version), version.version),
         cid: version.root.to_string(),
-        kind: entry_kind(version.kind),
+        kind: version.kind.into(),
         size: version.size,
         publisher: version.publisher.to_string(),
         publisher_label: fs.label(&version.publisher),
@@ -135,7 +131,7 @@ fn dropped_line(fs: &Fs, dropped: &DroppedVersion) -> RemovedLine {
 
 fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine {
     let (mark, period) = (line.current(), u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX));
-    let labelled = |peer| LabelledPeer { label: fs.label(&peer), peer_id: peer.to_string() };
+    let labelled = |peer| LabelledPeer::new(&peer, fs.label(&peer));
     let is_only =
         |name: &&String| fs.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty());
     RemovedLine {
@@ -143,7 +139,7 @@ fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine 
         moved_to: fs.past().new_name_of(line),
         name: display_name(mark),
         cid: content.root.to_string(),
-        kind: entry_kind(mark.kind),
+        kind: mark.kind.into(),
         size: content.size,
         publisher: mark.publisher.to_string(),
         publisher_label: fs.label(&mark.publisher),
@@ -176,15 +172,5 @@ impl ApiCommand for OthersRequest {
 
 /// Returns the concurrent versions that `reference` ignores because it specifies neither a machine nor a version.
 pub(super) fn others_of(fs: &Fs, reference: &str) -> Vec<OtherVersion> {
-    fs.passed_over(reference).iter().map(|other| other_version(fs, other)).collect()
-}
-
-pub(super) fn other_version(fs: &Fs, version: &Publication) -> OtherVersion {
-    OtherVersion {
-        publisher: version.publisher.to_string(),
-        label: fs.label(&version.publisher),
-        version: version.version,
-        cid: version.root.to_string(),
-        reference: fs.exact_reference(version),
-    }
+    fs.passed_over(reference).iter().map(|other| OtherVersion::of(other, fs)).collect()
 }

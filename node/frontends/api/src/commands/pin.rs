@@ -3,16 +3,12 @@
 use p2p_node_content::pin::ResolvedPin;
 use p2p_node_daemon::{
     node::LocalNode,
-    report::{CatalogueLine, PinReport, PinnedBy, UnpinReport},
+    report::{CatalogueLine, PinReport, PinnedBy, UnpinReport, display_name},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{
-    ApiCommand, CommandContext, CommandResult, item_stream,
-    ls::{catalogue_line, display_name},
-    single_item,
-};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, single_item};
 
 /// Request for `pin REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -70,11 +66,10 @@ impl ApiCommand for LsPinnedRequest {
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CatalogueLine> {
         let mut lines = Vec::new();
         for pinned in node.fs().pins()? {
-            lines.push(CatalogueLine {
-                pinned: Some(pinned_by(&pinned)),
-                incomplete: !node.fs().holds_all(&pinned.content).await,
-                ..catalogue_line(&pinned.content, node.fs())
-            });
+            let mut line = CatalogueLine::of(&pinned.content, node.fs());
+            line.pinned = Some(pinned_by(&pinned));
+            line.incomplete = !node.fs().holds_all(&pinned.content).await;
+            lines.push(line);
         }
         Ok(item_stream(lines))
     }

@@ -4,13 +4,11 @@
 use p2p_node_daemon::{
     health::unsaved_lines,
     messages::machines,
-    report::{AddOptions, Changed},
+    report::{AddOptions, Changed, display_name},
 };
 use p2p_node_platform::shell::command;
 use p2p_node_vfs::{Confirmation, Fs, Receipt, ReplicationReport, VersionRemark};
 use p2p_protocol::catalogue::ContentKind;
-
-use super::ls::display_name;
 
 /// Maximum number of removed paths that a note lists, so that the note fits on two lines.
 const MAX_NAMED_PATHS: usize = 3;
@@ -78,7 +76,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
             VersionRemark::Namesake(_) | VersionRemark::Replaces(_) | VersionRemark::MixedIn(_) => return None,
         })
     }));
-    Changed { cid: version.root.to_string(), name, version: version.version, restored: None, warnings, short }
+    Changed::of(version, warnings, short)
 }
 
 /// Like [`changed`], for a command without options about copies.

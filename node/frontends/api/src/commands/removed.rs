@@ -11,7 +11,7 @@ use p2p_node_vfs::{Fs, RemovedEntry, RemovedPath, tree::join_path};
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, ls::entry_kind};
+use super::{ApiCommand, CommandContext, CommandResult};
 
 /// Request for `ls --removed NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
         path: path.join("/"),
         name: entry.name.clone(),
         cid: entry.link.cid.to_string(),
-        kind: entry_kind(entry.kind),
+        kind: entry.kind.into(),
         size: entry.content.size,
         version: removed.version,
         updated: rfc3339(removed.removed_milliseconds),

@@ -25,7 +25,8 @@ impl ApiCommand for RestoreRequest {
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
         if node.fs().is_path(&self.reference) {
             let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
-            let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
+            let mut changed = receipt::plain(node.fs(), &receipt);
+            changed.restored = Some(restored);
             return Ok(super::single_item(changed));
         }
         let versions = node.fs().find_to_restore(&self.reference).await?;

@@ -3,12 +3,12 @@
 use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     node::LocalNode,
-    report::{DiskUsageReport, ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
+    report::{DiskUsageReport, ForgetReport, LabelledPeer, UsageLine, display_name, rfc3339, rfc3339_in},
 };
 use p2p_node_vfs::{ForgetMode, Forgotten, NameUsage, RemovalTarget};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, ls::display_name, receipt, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, receipt, single_item};
 
 /// Number of names that `du` measures at once. Each takes 16 bytes of memory per chunk.
 const CONCURRENT_NAMES: usize = 4;
@@ -76,7 +76,7 @@ impl ForgetRequest {
         let before = self.before.try_into().unwrap_or(0);
         let Forgotten { name, versions, bytes, delay, others, receipts } =
             fs.past().forget(&self.reference, before, mode).await?;
-        let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
+        let waits_for = others.iter().map(|peer| LabelledPeer::new(peer, fs.label(peer)));
         Ok(single_item(ForgetReport {
             name,
             before: rfc3339(before),

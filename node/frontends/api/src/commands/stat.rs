@@ -10,7 +10,7 @@ use p2p_node_daemon::{
 use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, item_stream, ls::entry_kind, names::others_of};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, names::others_of};
 
 /// Request for `stat REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ impl StatPart {
         let stat = StatReport {
             labels,
             cid: root.to_string(),
-            kind: entry_kind(kind),
+            kind: kind.into(),
             size,
             chunks,
             replicas: StatCopies { wanted, min, max },

@@ -170,9 +170,9 @@ async fn keep(
         notes.push(format!("these earlier patterns still apply, until --confirm ends them: {listed}"));
     }
     notes.extend(preserve_note(node, &folder.path).await);
-    let unsaved = Vec::from_iter(withheld.iter().map(|repository| SkippedFile {
-        path: folder.path.join(repository).to_string_lossy().into_owned(),
-        reason: "it is not saved until you answer the question about its git stash".to_owned(),
+    let unsaved = Vec::from_iter(withheld.iter().map(|repository| {
+        let path = folder.path.join(repository).to_string_lossy().into_owned();
+        SkippedFile::new(path, "it is not saved until you answer the question about its git stash".to_owned())
     }));
     let short = if is_pausing { None } else { shortfall(node.status().folder_save_state(&folder).await) };
     let mut line = SyncLine { unmatched, short, ..sync_line(fs, folder, usize::MAX) };

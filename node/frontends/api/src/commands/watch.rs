@@ -1,15 +1,10 @@
 //! `watch`: streams catalogue updates, from now or from an earlier position.
 
 use futures::{StreamExt as _, stream};
-use p2p_node_daemon::{
-    error::Error,
-    node::LocalNode,
-    report::{Update, rfc3339},
-};
-use p2p_node_vfs::{CatalogueChange, ChangeKind, Fs};
+use p2p_node_daemon::{error::Error, node::LocalNode, report::Update};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, ls::display_name};
+use super::{ApiCommand, CommandContext, CommandResult};
 
 /// Request for `watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -30,28 +25,8 @@ impl ApiCommand for WatchRequest {
         let fs = node.fs().clone();
         let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
             let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
-            Ok(Some((update(&change, &fs), (changes, fs))))
+            Ok(Some((Update::of(&change, &fs), (changes, fs))))
         });
         Ok(updates.boxed())
-    }
-}
-
-fn update(change: &CatalogueChange, fs: &Fs) -> Update {
-    let publication = &change.publication;
-    let event = match change.event {
-        ChangeKind::Added => "added",
-        ChangeKind::Updated => "updated",
-        ChangeKind::Removed => "removed",
-    };
-    Update {
-        event: event.to_owned(),
-        cid: publication.root.to_string(),
-        name: display_name(publication),
-        size: publication.size,
-        publisher: publication.publisher.to_string(),
-        publisher_label: fs.label(&publication.publisher),
-        version: publication.version,
-        time: rfc3339(publication.time_milliseconds),
-        position: change.position,
     }
 }

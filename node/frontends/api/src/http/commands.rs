@@ -207,7 +207,7 @@ pub fn error_response(error: &Error) -> Response {
         Kind::NotFound => StatusCode::NOT_FOUND,
         Kind::Refused => StatusCode::FORBIDDEN,
         Kind::NoDaemon => StatusCode::SERVICE_UNAVAILABLE,
-        Kind::Failed | Kind::UnderReplicated | Kind::Incomplete => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (status, [(header::CONTENT_TYPE, "application/json")], error_line(error)).into_response()
 }
