@@ -74,6 +74,7 @@ part_network() {
   output=$(scripts/local-network.sh 2>&1) || fail "$output"
   echo "$output"
   if grep -q ' skipped, ' <<<"$output"; then fail "the script has skipped a step"; fi
+  if grep -w Killed <<<"$output"; then fail "the script has printed the shell's report of a killed job"; fi
   # The test build has already compiled everything but the program's `main`, so the script must compile nothing else.
   if grep '^ *Compiling ' <<<"$output" | grep -v ' p2p-node v'; then
     fail "the script and the tests use different features; see [dependencies] in tests/Cargo.toml"

@@ -23,7 +23,8 @@ if [[ ${3-} != --inside ]]; then
 fi
 
 sh -c "$create_interface"
-trap 'jobs -p | xargs kill -9 2>/dev/null; wait 2>/dev/null' EXIT
+# The shell reports a killed job after whichever command it is running at that moment, so all of them are silenced.
+trap 'exec 2>/dev/null; jobs -p | xargs kill -9; wait' EXIT
 for name in a b; do
     # The daemons use an open network, because a private network's join code would give them an address.
     "$program" --data-dir "$directory/$name" daemon --network demo --listen /ip4/0.0.0.0/tcp/0 --http off \
