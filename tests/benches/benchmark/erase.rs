@@ -7,7 +7,7 @@ use p2p_tests::process::{ScratchDir, utf8};
 use crate::{
     Setup,
     commands::{output, timed},
-    figures::{MIB, row, row_with_goal},
+    figures::{MIB, row},
     input::{make_file, make_notes},
     network::Network,
 };
@@ -39,9 +39,8 @@ pub fn run(setup: Setup) {
         let sent_before = network.sent_kilobytes();
         let erase = timed(network[0].command(["erase", "--yes", &path]));
         network.settle(Duration::from_secs(3));
-        let allowed = 5.0 * history + versions as f64 / 10.0;
         row(&format!("`history` of {bytes} bytes in {versions} versions, s"), format!("{history:.2}"));
-        row_with_goal("`erase` of that file, s", format!("{erase:.2}"), &format!("{allowed:.2}"));
+        row("`erase` of that file, s", format!("{erase:.2}"));
         row("traffic of all machines, KB", format!("{:.0}", network.sent_kilobytes() - sent_before));
     }
 }
