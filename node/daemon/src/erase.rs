@@ -3,7 +3,7 @@
 use futures::FutureExt as _;
 use p2p_node_util::boxed;
 use p2p_node_vfs::{
-    ErasePlan, EraseTarget, FsError, LinkErasure, PathAnchor, Receipt, UnfinishedErasure, tree::join_path,
+    ErasePlan, EraseTarget, FsError, LinkErasure, PathAnchor, Receipt, UnfinishedErasure, trees::join_path,
 };
 use p2p_protocol::PeerId;
 use tokio::sync::watch;

@@ -109,7 +109,7 @@ pub enum FsError {
     TopFolder(String),
     #[error("Not enough space: {0}")]
     NoSpaceForLogin(String),
-    #[error("An upload can be at most {} TiB", crate::file::patch::MAX_FILE_BYTES >> 40)]
+    #[error("An upload can be at most {} TiB", crate::names::file::patch::MAX_FILE_BYTES >> 40)]
     HugeUpload,
     #[error("{0} is not empty")]
     NotEmpty(String),

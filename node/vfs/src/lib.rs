@@ -9,50 +9,15 @@
 //! its versions are merged. [`drive`] offers POSIX operations on all names. [`database`] keeps SQLite databases
 //! together with their logs.
 
-mod anchor;
-mod claim;
-mod commit;
-mod conflicted_copy;
-mod copies;
-mod copy_count;
-mod database;
-pub mod drive;
 mod error;
-mod fate;
-mod file;
-pub mod folder_base;
-mod housekeeping;
-mod journal;
-pub mod keyless;
-mod limited;
-mod login;
-mod name_list;
+mod features;
+mod history;
 mod names;
-mod notices;
-mod past;
-mod read;
-mod rebase;
 mod records;
-mod reference;
-mod remove;
-mod rename;
-mod repair;
-mod replica_count;
-mod repository;
-mod rewrites;
-mod save_state;
-pub mod search;
-mod side_effects;
-mod sites;
 #[cfg(test)]
 mod tests;
-mod transaction;
-pub mod tree;
-pub mod two_way;
-pub mod upload;
-mod view;
-mod volume;
-mod what_if;
+pub mod trees;
+mod writer;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,6 +33,67 @@ use p2p_node_cluster::{
     },
     names::{catalogue::CataloguePublisher, catalogue_sync::CatalogueSyncService},
 };
+use p2p_node_content::{
+    export::ExportService, import::ImportService, ingest::IngestService, inspect::Inspect, pin::PinService,
+};
+use p2p_node_net::{Keyring, Network};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+use p2p_protocol::placement::PairPolicy;
+
+pub use self::{
+    error::FsError,
+    features::{
+        conflicts::nextcloud::original_name,
+        erase::{
+            BackupErasure, ContentSurvey, EntryMark, ErasePlan, EraseTarget, ErasedPaths, ErasureWait, LinkErasure,
+            RequestedErasure, SaltedHash, UnfinishedErasure,
+        },
+        grants::review::{GrantState, ReviewedAnchor},
+        read::whole_file::WholeFile,
+        repair::{EntryGap, LostLeaf, VersionGaps},
+        replica_count::{AilingName, NameHealth, ReplicaCount, ReplicaCountOutcome},
+        repository::{BACKUP_MARK, MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
+        sites::SiteShortfall,
+        what_if::LossForecast,
+    },
+    features::{drive, keyless, search, upload},
+    history::{
+        ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
+        RemovedEntry, RemovedPath, SharedDrop,
+        overwrite::ErasureProgress,
+        remove::RemovalTarget,
+        rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
+        rules::trash::is_scratch,
+    },
+    names::folder_base,
+    names::{
+        anchor::PathAnchor,
+        claim::{Author, StandInNames, SyncedSource},
+        database::{DatabaseLogs, database_of},
+        fate::{FolderFate, FolderTrace},
+        login::{LoginAccount, LoginMark, SpaceClaim},
+        notices::FsNotice,
+        reference::TypedReference,
+        view::{FsEntry, OmittedEntries, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
+    },
+    writer::two_way,
+    writer::{
+        commit::{CopyWait, Receipt, VersionRemark},
+        copy_count::CopyCount,
+        journal::{UnpublishedWrites, protect_unpublished},
+        save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
+        side_effects::is_side_effect,
+        transaction::{
+            AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
+        },
+    },
+};
+use self::{
+    features::search::SearchService,
+    trees::UseCache,
+    writer::{journal::JournalTotals, volume::VolumeShared},
+};
 pub use p2p_node_cluster::{
     copies::{
         fetch::{ChunkSource, FetchError, FetchJob},
@@ -79,52 +105,6 @@ pub use p2p_node_cluster::{
     },
 };
 pub use p2p_node_content::scanner::is_log_header;
-use p2p_node_content::{
-    export::ExportService, import::ImportService, ingest::IngestService, inspect::Inspect, pin::PinService,
-};
-use p2p_node_net::{Keyring, Network};
-use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
-use p2p_protocol::placement::PairPolicy;
-
-pub use self::{
-    anchor::{GrantState, PathAnchor, ReviewedAnchor},
-    claim::{Author, StandInNames, SyncedSource},
-    commit::{CopyWait, Receipt, VersionRemark},
-    conflicted_copy::original_name,
-    copy_count::CopyCount,
-    database::{DatabaseLogs, WholeFile, database_of},
-    error::FsError,
-    fate::{FolderFate, FolderTrace},
-    journal::{UnpublishedWrites, protect_unpublished},
-    login::{LoginAccount, LoginMark, SpaceClaim},
-    notices::FsNotice,
-    past::rules::trash::is_scratch,
-    past::{
-        ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
-        RemovedEntry, RemovedPath, SharedDrop,
-        erase::{
-            BackupErasure, ContentSurvey, EntryMark, ErasePlan, EraseTarget, ErasedPaths, ErasureWait, LinkErasure,
-            RequestedErasure, SaltedHash, UnfinishedErasure,
-        },
-        erasure::ErasureProgress,
-    },
-    reference::TypedReference,
-    remove::RemovalTarget,
-    repair::{EntryGap, LostLeaf, VersionGaps},
-    replica_count::{AilingName, NameHealth, ReplicaCount, ReplicaCountOutcome},
-    repository::{BACKUP_MARK, MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
-    rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
-    save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
-    side_effects::is_side_effect,
-    sites::SiteShortfall,
-    transaction::{
-        AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
-    },
-    view::{FsEntry, OmittedEntries, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
-    what_if::LossForecast,
-};
-use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
 
 type Result<T, E = FsError> = std::result::Result<T, E>;
 
@@ -180,20 +160,20 @@ struct FsShared {
     volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
     /// The names whose acknowledged writes are not on other machines yet.
     journals: Mutex<BTreeMap<String, JournalTotals>>,
-    acknowledgements: save_state::acknowledgements::Acknowledgements,
+    acknowledgements: writer::save_state::acknowledgements::Acknowledgements,
     /// The notices as they were last listed.
     last_notices: Mutex<Vec<FsNotice>>,
     uses: UseCache,
-    anchors: anchor::AnchorReviews,
-    erasures: past::erasure::Erasures,
-    erasure_jobs: past::erase::ErasureJobs,
-    arrivals: database::DatabaseArrivals,
-    landmarks: limited::LandmarkCache,
-    recent_puts: journal::RecentPuts,
+    anchors: features::grants::review::AnchorReviews,
+    erasures: history::overwrite::Erasures,
+    erasure_jobs: features::erase::ErasureJobs,
+    arrivals: writer::database_arrivals::DatabaseArrivals,
+    landmarks: writer::limited::LandmarkCache,
+    recent_puts: writer::journal::RecentPuts,
     /// Whether the catalogue has been in sync with all connected peers at some point since the node started.
     has_caught_up: AtomicBool,
     search: SearchService,
-    synced: OnceLock<Box<claim::SourceLookup>>,
+    synced: OnceLock<Box<names::claim::SourceLookup>>,
 }
 
 impl Fs {
@@ -225,19 +205,19 @@ impl Fs {
 /// Returns the tables and state files of this crate.
 pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
     [
-        folder_base::FORMATS,
-        journal::record::FORMATS,
-        notices::FORMATS,
-        past::dropped::FORMATS,
-        past::erasure::FORMATS,
-        past::retention::FORMATS,
-        past::trash::FORMATS,
-        rebase::FORMATS,
-        repository::FORMATS,
-        rewrites::FORMATS,
-        save_state::acknowledgements::FORMATS,
-        two_way::added::FORMATS,
-        view::dates::FORMATS,
+        names::folder_base::FORMATS,
+        writer::journal::record::FORMATS,
+        names::notices::FORMATS,
+        history::dropped::FORMATS,
+        history::overwrite::FORMATS,
+        history::retention::FORMATS,
+        history::trash::FORMATS,
+        writer::rebase::FORMATS,
+        features::repository::FORMATS,
+        history::rewrites::FORMATS,
+        writer::save_state::acknowledgements::FORMATS,
+        writer::two_way::added::FORMATS,
+        names::view::dates::FORMATS,
     ]
     .concat()
 }

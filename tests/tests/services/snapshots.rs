@@ -7,7 +7,7 @@ use p2p_node::{
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
-    vfs::{Author, Durability, TreeParent, TreeRequest, tree::EditableTree},
+    vfs::{Author, Durability, TreeParent, TreeRequest, trees::EditableTree},
 };
 use p2p_protocol::{catalogue::VersionParent, replication::KeyRange};
 use tokio::time::{advance, sleep};

@@ -11,7 +11,7 @@ use std::{
 use p2p_node_content::ingest::is_database;
 use p2p_node_platform::{self as platform, FileHandle as _, OpenFiles};
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use tokio::time::Instant;
 
 /// How long a continuously modified file is postponed before it is saved anyway. Because saving reads the whole file,

@@ -17,7 +17,7 @@ use notify::{
 };
 use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, SYNCTHING_FILE, database_of};
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, is_on_local_disk, watch_defect};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{busy::RunningCopies, handling::HandledPaths, lock, open_writers::OpenWriters, renames::ReportedRenames};

@@ -7,7 +7,7 @@ use notify::{
     EventKind,
     event::{ModifyKind, RenameMode},
 };
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 use super::changes::ChangedPaths;
 

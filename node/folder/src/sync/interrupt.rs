@@ -6,7 +6,7 @@ use std::{collections::VecDeque, future::pending, mem, path::PathBuf, sync::Arc,
 
 use p2p_node_content::scanner::PatternEdit;
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},

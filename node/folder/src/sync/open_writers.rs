@@ -14,7 +14,7 @@ use std::{
 
 use p2p_node_platform as platform;
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use tokio::time::Instant;
 
 use super::{

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashSet, path::Path};
 
 use p2p_node_content::scanner::merged_patterns;
 use p2p_node_util::wording::first_few;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of patterns that a message lists. `--exclude-from` may have supplied thousands.

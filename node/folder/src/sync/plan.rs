@@ -8,7 +8,7 @@ use std::{
 };
 
 use p2p_node_util::wording::first_few;
-use p2p_node_vfs::{is_side_effect, tree::TreePath};
+use p2p_node_vfs::{is_side_effect, trees::TreePath};
 use serde::{Deserialize, Serialize};
 
 /// The time window over which deletions are counted.

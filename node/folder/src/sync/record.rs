@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

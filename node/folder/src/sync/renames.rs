@@ -17,7 +17,7 @@ use std::{
 
 use p2p_node_content::scanner::{SearchStep, search};
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 /// Maximum number of tracked files, and (`MAX_PATHS`) of paths per file. Earlier paths are needed until a version
 /// includes the rename.

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_util::progress::JobProgress;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use tokio::{sync::watch, time::Instant};
 
 use super::{

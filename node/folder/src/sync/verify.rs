@@ -19,7 +19,7 @@ use p2p_node_content::scanner::{SearchStep, search};
 use p2p_node_platform::{FileKind, FileStatus, FileTime, link_status, machine::is_on_battery};
 use p2p_node_store::Store;
 use p2p_node_util::{lock, progress::JobProgress};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -14,7 +14,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_platform::{self as platform, FileId};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress, wording::first_few};
-use p2p_node_vfs::{Receipt, tree::TreePath};
+use p2p_node_vfs::{Receipt, trees::TreePath};
 use p2p_protocol::catalogue::Publication;
 use tokio::{
     sync::{broadcast, oneshot, watch},

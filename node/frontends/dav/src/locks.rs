@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{http::StatusCode, response::IntoResponse as _};
-use p2p_node_vfs::{Durability, FsError, If, Transaction, tree::composed_path};
+use p2p_node_vfs::{Durability, FsError, If, Transaction, trees::composed_path};
 use p2p_protocol::{Cid, catalogue::ContentKind};
 use tokio::time::Instant;
 

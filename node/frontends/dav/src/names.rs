@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use axum::http::StatusCode;
 use futures::TryStreamExt as _;
-use p2p_node_vfs::{Durability, tree::EditableTree};
+use p2p_node_vfs::{Durability, trees::EditableTree};
 use p2p_protocol::catalogue::ContentKind;
 
 use super::{DavCall, HttpResult, failure, properties::DavResource};

@@ -13,7 +13,7 @@ use axum::{
 use p2p_node_api::http::files::BodyClaims;
 use p2p_node_daemon::devices::seen::DeviceTransfer;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_node_vfs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, tree::WhenTaken};
+use p2p_node_vfs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, trees::WhenTaken};
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,

@@ -21,7 +21,7 @@ use p2p_node_api::{
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_vfs::{
     Author, BACKUP_MARK, Durability, Fs, FsEntry, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG,
-    REPOSITORY_FOLDERS as FOLDERS, View, is_restic_id, tree::TreePath,
+    REPOSITORY_FOLDERS as FOLDERS, View, is_restic_id, trees::TreePath,
 };
 use p2p_protocol::catalogue::ContentKind;
 use serde_json::json;

@@ -38,7 +38,7 @@ use p2p_node_daemon::{
     node::LocalNode,
 };
 use p2p_node_util::lock;
-use p2p_node_vfs::{Fs, ViewedEntry, tree::numbered_name};
+use p2p_node_vfs::{Fs, ViewedEntry, trees::numbered_name};
 use p2p_protocol::catalogue::ContentKind;
 use rawzip::{Header, ZipArchiveWriter, extra_fields::ExtraFieldId, time::UtcDateTime};
 use serde::Deserialize;

@@ -1,14 +1,17 @@
 //! The file system's patches, journal records and messages.
 
-use crate::{
-    file::{patch::FilePatch, within},
-    journal::record::JournalEntry,
-    names::format_failures,
-    tree::TreeEdit,
-};
 use bytes::Bytes;
 use p2p_protocol::{PeerId, catalogue::WriterKind};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use crate::{
+    names::{
+        file::{patch::FilePatch, within},
+        queries::format_failures,
+    },
+    trees::TreeEdit,
+    writer::journal::record::JournalEntry,
+};
 
 #[test]
 fn patch_reads_like_a_vector_with_the_same_writes() {

@@ -1,16 +1,17 @@
 //! The decisions about versions, snapshots and the trash, as tables.
 
+use p2p_protocol::{Cid, Codec, dag::ChildLink};
+
 use crate::{
-    past::rules::{
+    history::rules::{
         batches::{BatchKind, BatchName, TrashEntry, plan_edits},
         forgetting::ForgetBounds,
         handovers::HandoverTimes,
         periods::{ComingVersion, RetentionRecord, RetentionRule},
         trash::{TrashRecord, TrashSource, is_scratch},
     },
-    tree::TreeEdit,
+    trees::TreeEdit,
 };
-use p2p_protocol::{Cid, Codec, dag::ChildLink};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;

@@ -1,6 +1,6 @@
 //! What the check for mass rewrites takes for text.
 
-use crate::is_ordinary_text;
+use crate::history::rewrites::text::is_ordinary_text;
 
 #[test]
 fn ordinary_text_is_neither_empty_nor_encoded() {

@@ -1,11 +1,14 @@
 //! Compares searches with a plain list of paths, and counts their reads.
 
-use crate::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree};
 use p2p_node_content::memory_source::MemorySource;
 use p2p_protocol::{
     Chunk, Codec,
     dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata},
     rng::SeededRng,
+};
+
+use crate::features::search::{
+    INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree,
 };
 
 fn directory(source: &MemorySource, entries: Vec<(String, DagLink)>) -> DagLink {

@@ -2,13 +2,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::tree::{
-    Placed, TreeEdit, TreePath, WhenTaken,
-    diff::diff,
-    draft::{DraftNodes, apply_groups},
-    numbered_name,
-    uses::{TreeGain, add_difference},
-};
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 use p2p_protocol::{
@@ -16,6 +9,14 @@ use p2p_protocol::{
     dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata},
     manifest::{ManifestEditStep, ManifestEditor, ManifestForm, ManifestWriter},
     rng::SeededRng,
+};
+
+use crate::trees::{
+    Placed, TreeEdit, TreePath, WhenTaken,
+    diff::diff,
+    draft::{DraftNodes, apply_groups},
+    numbered_name,
+    uses::{TreeGain, add_difference},
 };
 
 /// Each path with the number of its content, or `None` for a directory.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use p2p_node_vfs::{EntryGap, VersionGaps, tree::TreePath};
+use p2p_node_vfs::{EntryGap, VersionGaps, trees::TreePath};
 use p2p_protocol::catalogue::Publication;
 use rustic_core::{TreeId, repofile::Node};
 

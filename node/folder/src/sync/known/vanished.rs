@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, io, path::PathBuf, time::Duration};
 
 use p2p_node_platform as platform;
-use p2p_node_vfs::{FsError, View, tree::TreePath};
+use p2p_node_vfs::{FsError, View, trees::TreePath};
 use p2p_protocol::catalogue::{ContentKind, Timeline};
 use tokio::time::timeout;
 

@@ -12,7 +12,7 @@ use p2p_node_content::{
     scanner::{FolderFilter, companions},
 };
 use p2p_node_platform::{FileStatus, OpenFiles};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 use crate::sync::{
     busy::{BusyFiles, BusySign, is_unfinished, may_be_copying},

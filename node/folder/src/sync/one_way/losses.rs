@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use p2p_node_content::scanner::database_of;
-use p2p_node_vfs::tree::{LossKind, LostEntry, TreePath};
+use p2p_node_vfs::trees::{LossKind, LostEntry, TreePath};
 
 use crate::sync::{
     SyncDecision,

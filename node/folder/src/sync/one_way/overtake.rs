@@ -13,7 +13,7 @@ use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_util::lock;
 use p2p_node_vfs::{
     Transaction,
-    tree::{EditableTree, PathChange, TreePath},
+    trees::{EditableTree, PathChange, TreePath},
 };
 use tokio::time::{Instant, sleep};
 

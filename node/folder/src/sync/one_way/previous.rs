@@ -14,7 +14,7 @@ use p2p_node_content::{
 use p2p_node_util::lock;
 use p2p_node_vfs::{
     Fs, FsError, View,
-    tree::{EditableTree, TreePath},
+    trees::{EditableTree, TreePath},
 };
 use p2p_protocol::{
     Cid,

@@ -19,7 +19,7 @@ use p2p_node_util::{
 };
 use p2p_node_vfs::{
     Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
-    tree::{EditableTree, LossKind, TreePath, WhenTaken},
+    trees::{EditableTree, LossKind, TreePath, WhenTaken},
 };
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Lineage, Publication, VersionParent, WriterKind};
 use p2p_protocol::chunker::ChunkerKind;

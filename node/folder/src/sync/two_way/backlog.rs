@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 use super::{disk::child_path, folder::RoundFindings, inventory::Inventory, listing::FolderScan};
 use crate::sync::changes::ChangedPaths;

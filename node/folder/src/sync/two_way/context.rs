@@ -9,7 +9,7 @@ use std::{
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_util::{io_reason::SkipCause, lock};
 use p2p_node_vfs::{
-    tree::TreePath,
+    trees::TreePath,
     two_way::{TwoWayName, TwoWaySnapshot},
 };
 use p2p_protocol::two_way::Dot;

@@ -23,7 +23,7 @@ use p2p_node_content::{
     scanner::{TWO_WAY_DIRECTORY, is_staged_name, is_two_way_directory},
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 use self::metadata::Inheritance;
 

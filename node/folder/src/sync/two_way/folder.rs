@@ -16,7 +16,7 @@ use p2p_node_util::{
     io_reason::{SkipCause, reason},
     lock,
 };
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::dag::ChildLink;
 
 use self::settings::FolderSettingsFile;

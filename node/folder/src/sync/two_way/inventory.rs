@@ -19,7 +19,7 @@ use std::{
 };
 
 use p2p_node_content::scanner::PATTERN_FILE;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::{
     ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, ShownDirectory, ShownFile, StateFile, StateKind,
     StateLayout, VersionVector,

@@ -8,7 +8,7 @@ use std::{
 use p2p_node_content::scanner::{HoldCause, WithheldPaths};
 use p2p_node_platform::FileTime;
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::{TreePath, composed_path};
+use p2p_node_vfs::trees::{TreePath, composed_path};
 use p2p_protocol::two_way::{ContentId, EntryContent, StateFile, StateKind, StateLayout};
 
 use super::{

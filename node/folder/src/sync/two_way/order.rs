@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use p2p_node_content::scanner::HoldCause;
 use p2p_node_util::progress::JobProgress;
-use p2p_node_vfs::{CopyWait, tree::TreePath, two_way::TwoWayWishes};
+use p2p_node_vfs::{CopyWait, trees::TreePath, two_way::TwoWayWishes};
 use tokio::sync::watch;
 
 use super::backlog::BacklogBatch;

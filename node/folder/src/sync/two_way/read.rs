@@ -16,7 +16,7 @@ use p2p_node_content::{
 };
 use p2p_node_platform::{Dir, FileKind, FileTime};
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::{
     Chunk,
     chunker::ChunkerKind,

@@ -8,7 +8,7 @@ pub(crate) mod twins;
 use std::{collections::HashSet, mem};
 
 use p2p_node_util::{io_reason::SkipCause, lock};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::StateKind;
 
 use self::{first_contact::FirstContact, twins::recognise_stored};

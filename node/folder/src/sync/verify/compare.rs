@@ -23,7 +23,7 @@ use p2p_node_content::{
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileId, FileKind, FileStatus};
 use p2p_node_util::{io_reason::reason, plain_text::composed, progress::JobProgress};
-use p2p_node_vfs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, tree::TreePath};
+use p2p_node_vfs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, trees::TreePath};
 use p2p_protocol::{
     dag::ChildLink,
     two_way::{DatabaseLog, is_repository_name},

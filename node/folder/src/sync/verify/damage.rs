@@ -10,7 +10,7 @@ use futures::{StreamExt as _, stream};
 use p2p_node_content::ingest::is_database;
 use p2p_node_platform::{self as platform, FileKind, FileStatus};
 use p2p_node_util::{lock, progress::JobProgress};
-use p2p_node_vfs::{StoredNode, View, ViewedEntry, tree::TreePath};
+use p2p_node_vfs::{StoredNode, View, ViewedEntry, trees::TreePath};
 use tokio::sync::watch;
 
 use super::{

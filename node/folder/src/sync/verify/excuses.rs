@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 
 use super::Difference;
 use crate::sync::{FolderCondition, SyncDeps, SyncedFolder, changes::changed_path};

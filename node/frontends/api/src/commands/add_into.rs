@@ -12,7 +12,7 @@ use p2p_node_daemon::{
 use p2p_node_util::{plain_text, progress::JobProgress};
 use p2p_node_vfs::{
     Durability, Fs, FsError, Transaction,
-    tree::{TreePath, WhenTaken, join_path},
+    trees::{TreePath, WhenTaken, join_path},
 };
 use p2p_protocol::{Cid, seal::RootKey};
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,7 @@ use p2p_node_daemon::{
 use p2p_node_util::plain_text;
 use p2p_node_vfs::{
     Durability, Fs, FsError, Transaction, View,
-    tree::{EditableTree, WhenTaken, join_path},
+    trees::{EditableTree, WhenTaken, join_path},
 };
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use p2p_node_daemon::{
     report::{FoundLine, display_name},
 };
 use p2p_node_util::boxed;
-use p2p_node_vfs::{FsError, search::TreeMatches, tree::join_path};
+use p2p_node_vfs::{FsError, search::TreeMatches, trees::join_path};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, CommandResult, item_stream};

@@ -7,7 +7,7 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, display_name, rfc3339},
 };
-use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedEntry, RemovedPath, tree::join_path};
+use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedEntry, RemovedPath, trees::join_path};
 use p2p_protocol::catalogue::{ContentKind, MAX_TIME_MILLISECONDS, Publication, Timeline};
 use serde::{Deserialize, Serialize};
 

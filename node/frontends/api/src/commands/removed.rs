@@ -7,7 +7,7 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{FoundLine, RemovedPathLine, rfc3339},
 };
-use p2p_node_vfs::{Fs, RemovedEntry, RemovedPath, tree::join_path};
+use p2p_node_vfs::{Fs, RemovedEntry, RemovedPath, trees::join_path};
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_vfs::{
     Durability, RemovalTarget, Transaction,
-    tree::{EditableTree, TreePath, join_path},
+    trees::{EditableTree, TreePath, join_path},
 };
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};

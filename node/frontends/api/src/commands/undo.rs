@@ -10,7 +10,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_folder::sync::{FolderCondition, SyncCommand, SyncedFolder};
 use p2p_node_util::progress::JobProgress;
-use p2p_node_vfs::tree::join_path;
+use p2p_node_vfs::trees::join_path;
 use tokio::sync::watch::Sender;
 
 /// Number of entries that are fetched at once, to hide the latency of a slow link.

@@ -18,7 +18,7 @@ use p2p_node_util::{
 use p2p_node_vfs::{
     FsEntry, FsError, ViewedEntry,
     search::{fold, is_match},
-    tree::join_path,
+    trees::join_path,
 };
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink};
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use p2p_node_api::http::file_parts::parse_headers;
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_pictures::CaptureFacts;
-use p2p_node_vfs::{ViewedEntry, tree::join_path};
+use p2p_node_vfs::{ViewedEntry, trees::join_path};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,

@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use jiff::tz::TimeZone;
 use p2p_node_daemon::{node::LocalNode, settings::MachineRole};
-use p2p_node_vfs::{ViewedEntry, tree::TreePath};
+use p2p_node_vfs::{ViewedEntry, trees::TreePath};
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
     dag::ChildLink,

@@ -9,7 +9,7 @@ mod tests;
 use std::{collections::HashSet, mem};
 
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::{Dot, EntryContent, ShownFile, StateKind, StateLayout, StateWrite};
 
 use super::losses::{FolderLosses, is_emptied, live_dots};

@@ -15,7 +15,7 @@ use p2p_node_content::{
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{
-    tree::TreePath,
+    trees::TreePath,
     two_way::{EntryReader, RepositoryMember, StoredMember},
 };
 use p2p_protocol::{

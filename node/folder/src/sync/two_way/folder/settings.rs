@@ -6,7 +6,7 @@ use std::{io, path::Path};
 use p2p_node_content::scanner::{PatternList, PatternMemory, TWO_WAY_DIRECTORY};
 use p2p_node_platform::Dir;
 use p2p_node_store::{LocalStateFile, StoredFormats};
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::Dot;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use std::{
     ops::Range,
 };
 
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::{Dot, StateKind};
 
 use crate::sync::{

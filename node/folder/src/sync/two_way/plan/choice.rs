@@ -5,7 +5,7 @@ use std::io;
 
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::io_reason::SkipCause;
-use p2p_node_vfs::tree::{TreePath, composed_path};
+use p2p_node_vfs::trees::{TreePath, composed_path};
 use p2p_protocol::two_way::StateLayout;
 
 use crate::sync::{

@@ -5,7 +5,7 @@ use std::io;
 
 use p2p_node_content::scanner::{SearchOutcome, SearchStep, search};
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::{TreePath, composed_path};
+use p2p_node_vfs::trees::{TreePath, composed_path};
 
 use crate::sync::{
     Result,

@@ -3,7 +3,7 @@
 use std::{cell::LazyCell, collections::HashSet};
 
 use p2p_node_util::lock;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::found::{FoundChanges, TouchedFile};

@@ -13,7 +13,7 @@ use std::{
 use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList};
 use p2p_node_vfs::{
-    tree::composed_path,
+    trees::composed_path,
     two_way::{EntryReader, StoredMember},
 };
 use p2p_protocol::two_way::{Dot, StateFile, StateKind, StateLayout};

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use p2p_node_platform::OpenFiles;
-use p2p_node_vfs::tree::TreePath;
+use p2p_node_vfs::trees::TreePath;
 use p2p_protocol::two_way::{EntryContent, StateKind, StateLayout};
 
 use super::found::FoundChanges;

@@ -13,7 +13,7 @@ use p2p_node_content::scanner::{
 };
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
 use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
-use p2p_node_vfs::tree::{TreePath, composed_path};
+use p2p_node_vfs::trees::{TreePath, composed_path};
 use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::patterns::{linked_patterns, note_patterns, stored_patterns};

@@ -1,7 +1,7 @@
 //! Handles the first sync of a folder with an existing name. This first sync deletes nothing.
 
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::composed_path;
+use p2p_node_vfs::trees::composed_path;
 use p2p_protocol::two_way::StateLayout;
 
 use crate::sync::two_way::{

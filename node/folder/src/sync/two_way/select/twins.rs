@@ -13,7 +13,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::composed_path;
+use p2p_node_vfs::trees::composed_path;
 use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
 
 use crate::sync::{

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use p2p_node_content::{inspect::LostFiles, scanner::companion_endings};
 use p2p_node_util::plain_text::composed;
-use p2p_node_vfs::tree::composed_path;
+use p2p_node_vfs::trees::composed_path;
 use p2p_protocol::{catalogue::Publication, chunker::ChunkerKind};
 
 use crate::sync::{

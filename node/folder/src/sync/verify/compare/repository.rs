@@ -6,7 +6,7 @@
 use std::io;
 
 use p2p_node_platform::{FileKind, if_found};
-use p2p_node_vfs::{StoredLeaves, tree::TreePath};
+use p2p_node_vfs::{StoredLeaves, trees::TreePath};
 use p2p_protocol::dag::ChildLink;
 
 use super::{ComparedEntry, FolderWalk, OpenPair, WalkTotals};

@@ -1,0 +1,116 @@
+//! Decides which batches of deleted files are added to and removed from a trash tree.
+
+use std::collections::{HashMap, HashSet};
+
+use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
+
+use crate::{
+    features::conflicts::nextcloud::copy_name,
+    trees::{TreeEdit, TreePath, WhenTaken},
+};
+
+/// Why entries are in the trash.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+pub enum BatchKind {
+    #[display("")]
+    Deleted,
+    /// Another writer has replaced the entries.
+    #[display("{REPLACED}")]
+    Replaced,
+    /// The entries were replaced in a name that has too many versions or snapshots to keep them all.
+    #[display("{CROWDED_OUT}")]
+    CrowdedOut,
+}
+
+const REPLACED: &str = "-replaced";
+const CROWDED_OUT: &str = "-crowded";
+
+/// The fields encoded in the directory name of a batch of deleted or replaced entries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+#[display("{version}-{removed_milliseconds}-{since}-{depth}{kind}")]
+pub struct BatchName {
+    /// The last version that had the entries.
+    pub version: u64,
+    pub removed_milliseconds: u64,
+    /// When the trash period began, in seconds of the publisher's running time.
+    pub since: u64,
+    /// The number of components in the path of each entry.
+    pub depth: usize,
+    pub kind: BatchKind,
+}
+
+impl BatchName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let endings = [(REPLACED, BatchKind::Replaced), (CROWDED_OUT, BatchKind::CrowdedOut), ("", BatchKind::Deleted)];
+        let (text, kind) = endings.into_iter().find_map(|(ending, kind)| Some((text.strip_suffix(ending)?, kind)))?;
+        let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
+        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()?, kind })
+    }
+
+    /// Returns the path in the trash tree for a path in the name.
+    pub fn locate(&self, path: &[String]) -> TreePath {
+        [&[self.to_string()], path].concat()
+    }
+}
+
+/// An entry that is about to be linked into a trash tree.
+pub struct TrashEntry {
+    pub batch: BatchName,
+    pub path: TreePath,
+    pub link: ChildLink,
+    pub attributes: Option<ChildLink>,
+    /// The encryption key of the version that contained the entry.
+    pub wrapped_key: Option<WrappedKey>,
+}
+
+/// Returns the edits that add the `new` entries to a trash tree with these `batches`, and remove the batches that are
+/// `over`. Also returns the start of the oldest remaining trash period, or `None` if the tree becomes empty.
+pub fn plan_edits(
+    batches: &[BatchName],
+    new: Vec<&TrashEntry>,
+    over: &dyn Fn(&BatchName) -> bool,
+    now: u64,
+) -> (Vec<TreeEdit>, Option<u64>) {
+    let mut edits = Vec::new();
+    let mut starts = Vec::new();
+    for name in batches {
+        if over(name) {
+            edits.push(TreeEdit::Remove { path: name.locate(&[]) });
+            continue;
+        }
+        // The running-time clock goes back if the store's index is rebuilt.
+        if name.since > now {
+            let to = BatchName { since: now, ..*name }.locate(&[]);
+            edits.push(TreeEdit::Move { from: name.locate(&[]), to, replace: false });
+        }
+        starts.push(name.since.min(now));
+    }
+    // Skip batches that are already linked, because versions are examined again after a crash.
+    let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..*batch }).collect();
+    let mut placed = HashMap::new();
+    for entry in new {
+        if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {
+            continue;
+        }
+        let mut path = entry.batch.locate(&entry.path);
+        // Machines that were apart may have given one number to versions that differ at this path. The name of a
+        // conflicted copy tells the user, and `erase`, that both are the same file.
+        let mut seconds = entry.batch.removed_milliseconds / 1000;
+        let name = path[entry.path.len()].clone();
+        while placed.get(&path).is_some_and(|root| *root != entry.link.cid) {
+            path[entry.path.len()] = copy_name(&name, "another machine", seconds);
+            seconds += 1;
+        }
+        if placed.insert(path.clone(), entry.link.cid).is_some() {
+            continue;
+        }
+        edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
+        edits.push(TreeEdit::Put { path: path.clone(), link: entry.link, taken: WhenTaken::KeepBoth });
+        if let Some(link) = entry.attributes {
+            edits.push(TreeEdit::Attributes { path, link });
+        }
+        starts.push(entry.batch.since);
+    }
+    (edits, starts.into_iter().min())
+}

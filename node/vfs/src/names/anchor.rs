@@ -1,0 +1,228 @@
+//! Anchors bind a grant, which is a share link or a folder of a limited login, to one file or folder.
+//!
+//! An anchor holds a timeline, the version that was current when the grant was made, and a path. It shows that version
+//! and its descendants, and never an unrelated object that reuses the name. [`review`] decides whether the object is
+//! still in its place, and [`trail`] follows it from one version to the next.
+
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{Publication, Timeline},
+};
+use serde::{Deserialize, Serialize};
+
+use super::view::ViewedEntry;
+use crate::{
+    Fs, Result,
+    features::grants::review::GrantState,
+    trees::{TreePath, join_path},
+};
+
+/// A path in one timeline of a name, or in unnamed content (`SPEC.md`, "Share links").
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
+pub struct PathAnchor {
+    name: Option<String>,
+    /// The origins that identify the timeline, each as `FOUNDER/GENERATION`. Empty until the name exists.
+    origins: Vec<String>,
+    /// The number of the first version that the anchor shows.
+    pub(crate) since: u64,
+    /// The root CID of the version that the anchor is fixed to. `None` if the anchor follows the current version.
+    pub(crate) root: Option<String>,
+    pub(crate) path: TreePath,
+    /// The publisher of version `since`. Without one, every version from that number on is shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+    /// The time of version `since`, or of the grant if the name did not exist, in Unix milliseconds. A timeline that
+    /// arrives later is shown from the version that was current at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) time: Option<u64>,
+    /// Whether another object has taken the anchor's place, or its own is gone for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ended: bool,
+}
+
+pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
+    let origins = version.origins().into_iter();
+    origins.map(|origin| format!("{:016x}/{}", u64::from_be_bytes(origin.founder.0), origin.generation))
+}
+
+pub(crate) fn origins_of<'a>(lines: impl IntoIterator<Item = &'a Timeline>) -> Vec<String> {
+    let mut all = Vec::from_iter(lines.into_iter().flat_map(Timeline::versions).flat_map(origins));
+    all.sort_unstable();
+    all.dedup();
+    all
+}
+
+impl PathAnchor {
+    /// Returns an anchor that its first review binds to the folder that then has this name, with all its history.
+    pub fn with_history(name: &str) -> Self {
+        Self { name: Some(name.to_owned()), ..Self::default() }
+    }
+
+    /// Returns the name that the anchor points into, or `None` for unnamed content.
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// Returns the path below the name.
+    pub fn path(&self) -> &[String] {
+        &self.path
+    }
+
+    /// Returns whether the anchor points into `name`, in any Unicode form.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.name().is_some_and(|own| composed(own) == composed(name))
+    }
+
+    /// Returns whether the anchor's timeline has one of these origins.
+    pub(crate) fn has_origin(&self, origins: &[String]) -> bool {
+        self.origins.iter().any(|own| origins.contains(own))
+    }
+
+    /// Returns the publisher, if it is recorded, and the number of the first version that the anchor shows.
+    pub(crate) fn first_version(&self) -> (Option<PeerId>, u64) {
+        (self.by.as_ref().and_then(|by| by.parse().ok()), self.since)
+    }
+
+    /// Returns whether the anchor still waits for its name to be created.
+    pub fn is_unbound(&self) -> bool {
+        self.origins.is_empty()
+    }
+
+    /// Returns whether the grant has ended for good.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
+    /// Returns a value that grows whenever a review changes the anchor, so that replicas can keep the latest form.
+    pub fn progress(&self) -> (bool, u64) {
+        (self.ended, self.since)
+    }
+
+    /// Returns whether the grant may read `version`, which may also be a snapshot or a trash marker.
+    pub fn shows(&self, version: &Publication) -> bool {
+        let is_own = self.is_unbound() || origins(version).all(|origin| self.origins.contains(&origin));
+        !self.ended
+            && is_own
+            && version.name.as_deref().is_some_and(|name| self.has_name(name))
+            && self.precedes(version)
+    }
+
+    /// Returns whether the grant may read all that the grant with the anchor `other` may.
+    pub fn covers(&self, other: &Self) -> bool {
+        let is_related = other.origins.iter().all(|origin| self.origins.contains(origin));
+        is_related && self.shows_number(if other.root.is_some() { other.since } else { self.since })
+    }
+
+    /// Returns whether the grant may read what the trash keeps of the version with this number.
+    pub(crate) fn shows_number(&self, number: u64) -> bool {
+        !self.ended && number >= self.since
+    }
+
+    /// Returns whether `version` is the anchor's first version or descends from it. A concurrent version does not, and
+    /// may still have files that were removed before the grant was made.
+    pub(crate) fn precedes(&self, version: &Publication) -> bool {
+        match self.by.as_ref().and_then(|by| by.parse::<PeerId>().ok()) {
+            // A snapshot does not record its ancestors.
+            Some(by) if version.lineage.snapshot_of.is_some() => {
+                version.version > self.since || version.contains(&by, self.since)
+            }
+            Some(by) => version.contains(&by, self.since),
+            None => version.version >= self.since,
+        }
+    }
+
+    /// Returns whether `line` is the anchor's timeline and has a version at least as new as the anchor.
+    pub(crate) fn is_in(&self, line: &Timeline) -> bool {
+        let is_related = |version| origins(version).any(|origin| self.origins.contains(&origin));
+        line.versions().iter().any(|version| is_related(version) && self.precedes(version))
+    }
+
+    /// Returns this anchor with `version` as the first version that it shows.
+    pub(crate) fn starting_at(self, version: &Publication) -> Self {
+        let by = Some(version.publisher.to_string());
+        Self { since: version.version, by, time: Some(version.time_milliseconds), ..self }
+    }
+}
+
+impl Fs {
+    /// Creates an anchor for `reference`, and returns it with a short form of the reference for display. If the
+    /// reference specifies a version, a time or a CID, the anchor is fixed to that version.
+    ///
+    /// # Errors
+    /// Fails as [`view_entry`](Self::view_entry) does.
+    #[boxed]
+    pub async fn anchor(&self, reference: &str) -> Result<(PathAnchor, String)> {
+        let ViewedEntry { view, path, .. } = self.view_entry(reference).await?;
+        let version = &view.tree().head;
+        // Names and paths may contain `@`, so only an additional `@` in the reference selects a version.
+        let signs = |text: &str| text.to_ascii_lowercase().replace("@latest", "").matches('@').count();
+        let plain = join_path(&view.tree().name, &path);
+        let follows = self.find_version(reference).is_ok() && signs(reference) <= signs(&plain);
+        let shown =
+            if follows || version.name.is_none() { plain } else { join_path(&self.numbered_reference(version), &path) };
+        let root = (!follows).then(|| version.root.to_string());
+        Ok((PathAnchor { root, path, ..self.anchor_at(version) }, shown))
+    }
+
+    /// Creates an anchor for a whole name, which need not exist yet. Of several unrelated folders with that name, it
+    /// takes the one that this machine has written.
+    ///
+    /// # Errors
+    /// Fails if the name is ambiguous.
+    #[boxed]
+    pub async fn anchor_name(&self, name: &str) -> Result<PathAnchor> {
+        let name = self.published_form(name);
+        self.publish_writes(&name).await;
+        let shared = self.named(&name);
+        if shared.active().next().is_none() {
+            let since = shared.versions().map(|old| old.version.saturating_add(1)).max().unwrap_or(0);
+            let time = Some(p2p_node_cluster::names::catalogue::now_milliseconds());
+            return Ok(PathAnchor { since, time, ..PathAnchor::with_history(&name) });
+        }
+        Ok(match shared.timeline_by(&self.local()) {
+            Some(own) => self.anchor_at(own.current()),
+            None => self.anchor_at(&self.find_version(&name)?.0),
+        })
+    }
+
+    fn anchor_at(&self, version: &Publication) -> PathAnchor {
+        let shared = self.deps.catalogue.shared(&version.subject());
+        // Timelines with equal content count as one folder everywhere, and the next add joins them.
+        let is_same =
+            |line: &&Timeline| line.includes(version) || line.is_active() && line.current().root == version.root;
+        let mut origins = origins_of(shared.timelines().iter().filter(is_same));
+        if origins.is_empty() {
+            origins.extend(self::origins(version));
+        }
+        PathAnchor { name: version.name.clone(), origins, ..PathAnchor::default() }.starting_at(version)
+    }
+
+    /// Returns the entry that an anchor currently points to. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the grant is not active, or if that cannot be determined.
+    #[boxed]
+    pub async fn view_anchor(&self, anchor: &PathAnchor) -> Result<ViewedEntry> {
+        if let Some(name) = &anchor.name {
+            self.publish_writes(name).await;
+        }
+        let mut reviewed = self.review_anchor(anchor).await?;
+        if reviewed.state() == GrantState::Sleeping {
+            self.refresh(anchor.name.as_slice()).await;
+            reviewed = self.review_anchor(anchor).await?;
+        }
+        let unknown = || ReadError::UnknownName(anchor.name.clone().unwrap_or_default());
+        self.view_in(reviewed.version.ok_or_else(unknown)?, anchor.path.clone()).await
+    }
+
+    /// Notifies the user that an anchor's share link has ended, unless its name is simply gone.
+    pub async fn note_ended_link(&self, anchor: &PathAnchor) {
+        let name = anchor.name.clone().unwrap_or_default();
+        if self.named(&name).active().next().is_some() {
+            let notice = crate::names::notices::FsNotice::LinkEnded { path: join_path(&name, &anchor.path), name };
+            let _logged_in_any_case = self.give_notice(notice).await;
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Publishes and confirms new versions. All frontends commit through this module.
+//!
+//! A [`whole`] tree, a set of [`edits`] and a two-way state each build their tree, and pass it to the shared commit
+//! [`body`]. [`NewVersion::publish`] then applies the name's policy and retention, and [`Fs::confirm`] stores the
+//! publication on peers.
+
+mod body;
+mod edits;
+mod whole;
+
+use p2p_node_cluster::{
+    copies::replicate::{ReplicationOptions, ReplicationReport},
+    names::{
+        catalogue::{PublicationDraft, now_milliseconds},
+        catalogue_sync::Confirmation,
+    },
+};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{
+        EntryKey, Lineage, MAX_VERSIONS, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent,
+        VersionTerms,
+    },
+    placement::EXTRA_CANDIDATES,
+    replicate::QUICK_COPIES,
+};
+
+pub(crate) use self::{
+    body::{BaseTrust, CommitTarget, VersionCommit},
+    edits::{CommandOrigin, EditSource, QueuedEdits, deleted},
+    whole::{NewRoot, WholeCommit, WholeTree},
+};
+use super::save_state::SaveState;
+use crate::{Fs, Result, error::FsError, history::rules::periods::RetentionRule, trees::Placed};
+
+/// How many copies a commit waits for. The default is the name's full number of copies.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct CopyWait {
+    /// The number of copies that is sufficient.
+    pub copies: Option<u8>,
+    /// Whether to store only on this node, without contacting any peer.
+    pub local: bool,
+    /// As [`ReplicationOptions::leaves_slow`].
+    pub leaves_slow: bool,
+}
+
+impl CopyWait {
+    /// For a background save that no command waits for. The resulting version is trusted as if it had all its copies.
+    pub const BACKGROUND: Self = Self { copies: None, local: false, leaves_slow: true };
+
+    /// Returns the options for a name with `wanted` copies.
+    pub fn replication(self, wanted: u8) -> ReplicationOptions {
+        ReplicationOptions { wanted, wait: self.copies, local: self.local, leaves_slow: self.leaves_slow }
+    }
+}
+
+/// The result of a commit.
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    /// The version that was changed, if there was one.
+    pub before: Option<Publication>,
+    /// The new version, trash marker or removal. It is the old version if nothing changed, or if the write is still in
+    /// the journal.
+    pub publication: Publication,
+    /// The replication report for the new chunks, if there are any.
+    pub report: Option<ReplicationReport>,
+    /// The machines that have the publication on disk, and the expected number. `None` if no machine was asked.
+    pub confirmation: Option<(Confirmation, u8)>,
+    /// Whether another machine has the changes of this commit. `None` if this machine did not publish any changes.
+    pub saved: Option<SaveState>,
+    /// The outcome of each group of edits.
+    pub placed: Vec<Result<Placed>>,
+    /// Notices for the user about how the version relates to other versions.
+    pub remarks: Vec<VersionRemark>,
+}
+
+impl Receipt {
+    pub(crate) fn of(publication: Publication) -> Self {
+        Self {
+            before: None,
+            publication,
+            report: None,
+            confirmation: None,
+            saved: None,
+            placed: Vec::new(),
+            remarks: Vec::new(),
+        }
+    }
+}
+
+/// A fact about a new version that its author may not expect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VersionRemark {
+    /// The new tree was based on an outdated version, so the given version remains current.
+    Yields(Box<Publication>),
+    /// The name is in conflict: this head has changes that the version lacks.
+    Conflict(Box<Publication>),
+    /// The given version has the same name but unrelated content.
+    Namesake(Box<Publication>),
+    /// The name now refers to several folders. The string is the explanation for the user.
+    Ambiguous(String),
+    /// The new tree replaces the given version from the same machine, although the source folder was not based on it.
+    Replaces(Box<Publication>),
+    /// The new tree was not based on the given version of a two-way name, so its files were added to that version's.
+    MixedIn(Box<Publication>),
+    /// Some of the unchanged content is not on any reachable machine. The string is the cause.
+    Incomplete(String),
+    /// The version is from before the name was encrypted.
+    Unsealed,
+    /// The name is a backup of a folder, and the folder itself was not changed. Holds its path if it is on this
+    /// machine.
+    FolderStays(Option<std::path::PathBuf>),
+    /// The earlier versions went to the trash together with the given name.
+    HistoryStays(String),
+}
+
+/// A stored tree that is about to be published.
+pub(crate) struct NewVersion {
+    /// The draft to publish. Its `keep` field is filled in on publication.
+    pub(crate) draft: PublicationDraft,
+    pub(crate) writer: Option<SoleWriter>,
+    /// The version's terms. Their `policy` field is filled in on publication.
+    pub(crate) terms: VersionTerms,
+}
+
+/// The choices that override what a new version would otherwise inherit.
+#[derive(Default)]
+pub(crate) struct VersionChoices {
+    /// Overrides the writer's default rule for dropping older versions. `keep` takes precedence over both.
+    pub(crate) rule: Option<RetentionRule>,
+    /// The number of versions that the user asked to keep.
+    pub(crate) keep: Option<u64>,
+    /// Whether to store modes and times, if the user specified it.
+    pub(crate) preserve: Option<bool>,
+    /// The number of copies that the user asks for.
+    pub(crate) copies: Option<u8>,
+    /// The policy of the name that the tree was copied from.
+    pub(crate) copied: Option<NamePolicy>,
+    /// The time of the version in Unix milliseconds, if it differs from the time of the commit.
+    pub(crate) time: Option<u64>,
+}
+
+impl NewVersion {
+    /// Publishes a version. The caller holds the name's lock.
+    pub(crate) async fn publish(self, fs: &Fs, choices: VersionChoices) -> Result<Publication> {
+        let Self { mut draft, writer, terms } = self;
+        let VersionChoices { rule, keep, preserve, copies, copied, time } = choices;
+        let time = time.unwrap_or_else(now_milliseconds);
+        let catalogue = &fs.deps.catalogue;
+        let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
+        // A data directory restored from a backup must first receive its later versions and their policy from peers.
+        catalogue.wait_for_first_catalogue_sync().await;
+        let shared = catalogue.writable(&name);
+        match fs.continued(&shared, &draft.parent) {
+            Some(line) => fs.update_copy_setting(line, copies).await?,
+            None => fs.end_copy_settings(&shared).await?,
+        }
+        let inherited = fs.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
+        let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
+        // Only a command is refused. A synced folder or a drive must keep saving, and has snapshots of older versions.
+        if writer.is_none() && fs.would_overflow(&shared, policy) {
+            return Err(FsError::TooManyVersions(name));
+        }
+        let rule = match keep {
+            Some(keep) => RetentionRule::Exactly(keep),
+            None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
+        };
+        let wait = CopyWait { local: terms.is_uncopied, ..CopyWait::default() };
+        draft.keep = fs.past().retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
+        let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
+        // A `keep` of 0 means all versions, so it must not drop the snapshots of the oldest ones.
+        let has_count = keep.is_some_and(|keep| keep > 0);
+        let publish = async {
+            fs.expect_acknowledgement(EntryKey::named(&fs.local(), &name)).await;
+            let publication = catalogue.publish_marked(draft, lineage, time).await?;
+            if has_count {
+                fs.past().end_retention(&name).await?;
+            }
+            Ok(publication)
+        };
+        // Only a changed count lists the dropped versions as restorable. Repeating it, as a nightly add does, is
+        // routine pruning.
+        if has_count && keep != inherited.keep { fs.past().with_way_back(&name, publish).await } else { publish.await }
+    }
+}
+
+impl Fs {
+    /// Returns the timeline that a version with this parent continues.
+    pub(crate) fn continued<'a>(&self, shared: &'a SharedName, parent: &VersionParent) -> Option<&'a Timeline> {
+        shared.timeline_of(shared.previous(&self.local(), parent)?)
+    }
+
+    /// Returns whether another version would push a version that `policy` keeps out of this machine's catalogue entry.
+    fn would_overflow(&self, shared: &SharedName, policy: NamePolicy) -> bool {
+        policy.versions() > MAX_VERSIONS as u64
+            && shared.versions().filter(|version| version.publisher == self.local()).count() >= MAX_VERSIONS
+    }
+
+    /// Returns the policy that a version with this parent inherits.
+    pub(crate) fn inherited(&self, shared: &SharedName, parent: &VersionParent) -> Option<NamePolicy> {
+        match parent {
+            VersionParent::Everything => {
+                shared.active().map(|line| self.past().policy_of(line)).reduce(NamePolicy::stronger)
+            }
+            _ => self.continued(shared, parent).map(|line| self.past().policy_of(line)),
+        }
+    }
+
+    /// Stores a receipt's publication on the storing peers nearest to its catalogue entry. A named entry is also sent
+    /// to enough peers for every quorum read to see it.
+    #[p2p_node_util::boxed]
+    pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
+        let is_ephemeral = self.deps.store.is_ephemeral();
+        let peer_changes = *self.deps.locate.changes().borrow();
+        let unconfirmed = self.begin_confirmation(&receipt.publication).await;
+        if !wait.local || is_ephemeral {
+            let (publication, locate) = (&receipt.publication, &self.deps.locate);
+            let wanted = wait.replication(publication.replicas).quorum(locate).min(wait.copies.unwrap_or(u8::MAX));
+            let address = publication.key().address();
+            let mut candidates = match wait.copies {
+                Some(_) => locate.candidates(&address, publication.replicas).await,
+                None => locate.write_candidates(&address, publication.replicas, wanted).await,
+            };
+            candidates.truncate(usize::from(wanted) + EXTRA_CANDIDATES);
+            let mut expected = wanted.min(u8::try_from(locate.seen()).unwrap_or(u8::MAX));
+            let is_avoided = |peer: &PeerId| wait.leaves_slow && self.deps.replicate.is_slow(peer);
+            if candidates.iter().any(is_avoided) {
+                candidates.sort_by_cached_key(is_avoided);
+                expected = expected.min(QUICK_COPIES);
+            }
+            // Data held only by an ephemeral machine is as good as lost, so expect one copy even if it has seen no
+            // peer.
+            expected = expected.max(is_ephemeral.into());
+            receipt.confirmation =
+                Some((self.deps.catalogue_sync.confirm(publication, candidates, expected).await, expected));
+        }
+        receipt.saved = self.note_receipt(&receipt, peer_changes).await;
+        unconfirmed.end();
+        receipt
+    }
+}
