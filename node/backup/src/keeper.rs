@@ -337,7 +337,7 @@ impl FriendService {
                     Err(BackupError::NotPluggedIn(_) | BackupError::NoRepository(_)) => false,
                     destroyed => destroyed.map(|()| true)?,
                 };
-            let removed_at = turn.deps.fs.running_seconds();
+            let removed_at = turn.deps.fs.names().running_seconds();
             let hidden = turn.deps.friends_directory().join(removed::directory_name(removed_at));
             create_private_directory(&hidden).map_err(|why| record_error(&hidden, &why))?;
             for file in [CONTACT_FILE.name, FRIEND_FILE.name] {

@@ -77,7 +77,7 @@ impl BackupService {
             return service;
         }
         let backups = Arc::downgrade(&service.backups);
-        service.deps.fs.past().find_backups_with(move |erasure| {
+        service.deps.fs.erasing().find_backups_with(move |erasure| {
             let Some(backups) = backups.upgrade() else { return vec![ErasureWait::Backup] };
             let wait_of = |backup: &Result<Arc<OwnBackup>>| match backup {
                 Ok(backup) => backup.wait_for(erasure),

@@ -12,6 +12,7 @@
 //! | `repair` | Replaces republishing: each node pulls the missing chunks for which it is among the k closest. |
 
 pub mod archive;
+pub mod attendance;
 pub mod audit;
 pub mod baseline;
 pub mod copy_check;

@@ -108,7 +108,7 @@ impl NodeBackups<'_> {
         let BackupChoices { every, warn_after, only, site } = choices;
         let only = as_names(&only);
         for name in &only {
-            if self.node.fs().current_named(name).await.is_none() {
+            if self.node.fs().names().current_named(name).await.is_none() {
                 return Err(Error::not_found(format!("No stored file or folder is called {name}"))
                     .hint("`p2p-node ls` lists them"));
             }
@@ -144,7 +144,7 @@ impl NodeBackups<'_> {
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupRunReport> {
         let name = &self.own(name)?.name;
-        self.node.fs().check_joined().await?;
+        self.node.fs().names().check_joined().await?;
         let folders = self.node.status().scan_folders(|_| true).await;
         let mut unsaved = known_gaps(self.node.fs(), &folders, None);
         let outcome = self.service.run(name, progress).await.map_err(|why| advise_if_vanished(why, name))?;
@@ -236,7 +236,7 @@ impl NodeBackups<'_> {
     /// Returns the backup `name` if this machine writes it. If another machine writes it, the error names that machine.
     fn own(&self, name: &str) -> Result<BackupLine> {
         match self.list().into_iter().find(|line| line.name == composed(name.trim())) {
-            Some(line) if line.peer_id == self.node.fs().local().to_string() => Ok(line),
+            Some(line) if line.peer_id == self.node.fs().names().local().to_string() => Ok(line),
             Some(BackupLine { label, .. }) => Err(Error::refused(format!("The backup {name} is written by {label}"))
                 .hint(format!("run the command on {label}, the only machine that has the backup's password"))),
             None => Err(BackupError::Unknown(name.to_owned()).into()),

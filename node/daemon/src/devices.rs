@@ -33,7 +33,7 @@ impl DeviceAccount {
     /// Returns the quota period in seconds. Replaced files keep using space for the trash period, and for at least a
     /// day.
     fn period(&self) -> u64 {
-        self.node.fs().trash_period().as_secs().max(DAY)
+        self.node.fs().names().trash_period().as_secs().max(DAY)
     }
 
     fn meter<T: Default>(&self, visit: impl FnOnce(&mut LoginMeter) -> T) -> T {
@@ -89,7 +89,7 @@ impl DeviceAccount {
             return None;
         }
         let claim_on = |name: &String| {
-            let (kind, machine) = self.node.fs().claim_against_drive(name)?;
+            let (kind, machine) = self.node.fs().names().claim_against_drive(name)?;
             Some(ClaimedName { name: name.clone(), machine, is_by_drive: kind == WriterKind::Drive })
         };
         if let Some(tried) = self.meter(|meter| meter.claimed(unix_seconds())).iter().find_map(claim_on) {

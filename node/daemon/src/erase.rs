@@ -17,7 +17,7 @@ use crate::{
 /// Lets each erasure that this machine agrees to revoke its share links.
 pub(crate) fn start(node: &LocalNode) {
     let weak = node.downgrade();
-    node.fs().past().revoke_links_with(move |erasure| {
+    node.fs().erasing().revoke_links_with(move |erasure| {
         let node = weak.upgrade();
         async move {
             let Some(node) = node else { return false };
@@ -48,13 +48,13 @@ impl LocalNode {
     pub async fn erase(&self, target: &EraseTarget) -> Result<(EraseReport, Receipt)> {
         let plan = self.plan_erasure(target).await?;
         let mut report = self.describe_erasure(&plan).await;
-        let past = self.fs().past();
-        let (ids, receipt) = past.erase(&plan).await?;
+        let (ids, receipt) = self.fs().erasing().erase(&plan).await?;
         self.backups().service.erase_due(&watch::Sender::default()).await;
         if !self.backups().list().is_empty() {
-            past.advance_path_erasures().await?;
+            self.fs().erasing().advance_path_erasures().await?;
         }
-        for erasure in past.unfinished_erasures().into_iter().filter(|erasure| ids.contains(&erasure.id)) {
+        for erasure in self.fs().history().unfinished_erasures().into_iter().filter(|erasure| ids.contains(&erasure.id))
+        {
             report.waits_for.extend(self.erasure_line(erasure).waits_for);
         }
         Ok((report, receipt))
@@ -65,11 +65,11 @@ impl LocalNode {
     pub async fn unfinished_erasures(&self) -> Vec<ErasureLine> {
         self.services().locate.discovered().await;
         self.services().catalogue.caught_up().await;
-        self.fs().past().unfinished_erasures().into_iter().map(|erasure| self.erasure_line(erasure)).collect()
+        self.fs().history().unfinished_erasures().into_iter().map(|erasure| self.erasure_line(erasure)).collect()
     }
 
     async fn plan_erasure(&self, target: &EraseTarget) -> Result<ErasePlan> {
-        let plan = self.fs().past().plan_erasure(target).await?;
+        let plan = self.fs().erasing().plan_erasure(target).await?;
         // A backup or another machine's archive may have a path that no version has any more.
         let has_older_history = !self.backups().list().is_empty() || !self.status().other_archives().is_empty();
         match target {
@@ -81,17 +81,16 @@ impl LocalNode {
     }
 
     fn labelled(&self, machine: &PeerId) -> LabelledPeer {
-        LabelledPeer { peer_id: machine.to_base58(), label: self.fs().label(machine) }
+        LabelledPeer { peer_id: machine.to_base58(), label: self.fs().names().label(machine) }
     }
 
     /// Returns the anchors of the links that the `erasures` revoke.
     async fn erased_links(&self, erasures: &[LinkErasure]) -> Vec<PathAnchor> {
         let anchors = self.shares().table.borrow().anchors();
-        let past = self.fs().past();
         let mut erased = Vec::new();
         for erasure in erasures {
             for anchor in &anchors {
-                if past.erases_link(erasure, anchor).await {
+                if self.fs().erasing().erases_link(erasure, anchor).await {
                     erased.push(anchor.clone());
                 }
             }
@@ -136,7 +135,7 @@ impl LocalNode {
         let wait_line = |(machine, reason)| ErasureWaitLine {
             machine: self.labelled(&machine),
             reason,
-            online: machine == self.fs().local() || connected.contains(&machine),
+            online: machine == self.fs().names().local() || connected.contains(&machine),
         };
         ErasureLine {
             name: erasure.name,

@@ -9,7 +9,7 @@ use p2p_node_cluster::copies::read_cache::ReadCache;
 use p2p_node_content::scan_cache::{SCANS, drop_unstored};
 use p2p_node_platform::if_found;
 use p2p_node_util::boxed;
-use p2p_node_vfs::ErasureProgress;
+use p2p_node_vfs::OverwriteProgress;
 use p2p_protocol::{Cid, Codec};
 use tokio::{
     sync::watch,
@@ -40,7 +40,7 @@ impl LocalNode {
     /// Fails if the store or the data directory does.
     #[boxed]
     pub async fn erase_freed(&self) -> Result<()> {
-        let ErasureProgress { asked, done, .. } = *self.fs().erasures().borrow();
+        let OverwriteProgress { asked, done, .. } = *self.fs().history().overwrites().borrow();
         if asked == done {
             return Ok(());
         }
@@ -86,7 +86,7 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
     let fs = node.upgrade()?.fs().clone();
     let grace = node.upgrade()?.settings().duty.grace;
     loop {
-        let asked = fs.wait_for_erasure(grace + SLACK).await?;
+        let asked = fs.history().wait_for_overwrite(grace + SLACK).await?;
         let mut is_freed = node.upgrade()?.free_expired().await;
         let mut erased = node.upgrade()?.erase_freed().await;
         // Some chunks wait for a catalogue sync with an absent machine. They get a second pass.
@@ -100,13 +100,13 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
                 erased = node.upgrade()?.erase_freed().await;
             }
         }
-        fs.advance_erasures(ErasureProgress { done: asked, ..ErasureProgress::default() }).await;
+        fs.history().advance_overwrites(OverwriteProgress { done: asked, ..OverwriteProgress::default() }).await;
     }
 }
 
 /// Has the status report updated whenever there is a new request, until the node stops.
 pub(crate) async fn announce(node: WeakNode) -> Option<()> {
-    let mut progress = node.upgrade()?.fs().erasures();
+    let mut progress = node.upgrade()?.fs().history().overwrites();
     loop {
         progress.changed().await.ok()?;
         node.upgrade()?.monitor().review_soon();

@@ -127,13 +127,13 @@ impl FirstRun<'_> {
     #[boxed]
     pub async fn facts(&self) -> Result<FirstRunFacts> {
         let node = self.0;
-        let has_met = !node.status().peers().is_empty() && node.fs().has_caught_up().await;
+        let has_met = !node.status().peers().is_empty() && node.fs().names().has_caught_up().await;
         let keepers = node.other_keepers();
         let holders = keepers as u64 + 1;
         let mut folders = BTreeMap::new();
         let mut backups = Vec::new();
         let mut share_bytes = 0_u64;
-        let mut versions = node.fs().known_names().await;
+        let mut versions = node.fs().writer().known_names().await;
         while let Some(version) = versions.try_next().await? {
             let copies = holders.min(version.replicas.into());
             share_bytes = share_bytes.saturating_add(version.size.saturating_mul(copies) / holders);

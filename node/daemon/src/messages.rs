@@ -12,7 +12,7 @@ use p2p_node_net::NetError;
 use p2p_node_platform::shell::{command, quote};
 use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
-use p2p_node_vfs::{FsError, two_way::CURRENT_SIDE};
+use p2p_node_vfs::{CURRENT_SIDE, FsError};
 use p2p_protocol::admission::InvalidRotation;
 
 use crate::{

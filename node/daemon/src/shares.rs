@@ -130,9 +130,9 @@ impl LocalNode {
                 .hint("`p2p-node share` lists them, and `p2p-node share --stop` revokes one"));
         }
         let secret = format!("{:032x}", rand::random::<u128>());
-        let login = self.fs().login_mark().map(|login| self.creator_mark(&login.id));
-        let exclude = self.fs().synced_patterns(anchor.name().unwrap_or_default()).await?;
-        let sharer = Some(LinkSharer { peer: self.fs().local().to_string(), exclude });
+        let login = self.fs().names().login_mark().map(|login| self.creator_mark(&login.id));
+        let exclude = self.fs().names().synced_patterns(anchor.name().unwrap_or_default()).await?;
+        let sharer = Some(LinkSharer { peer: self.fs().names().local().to_string(), exclude });
         let link = ShareLink { secret, reference, anchor, key_version: self.key_version(), login, sharer };
         let until = unix_seconds() + lifetime.as_secs();
         let mut line = share_line(&origin, &link, until);
@@ -140,7 +140,7 @@ impl LocalNode {
         line.warnings.extend(reach.map(reach_warning));
         line.warnings.extend(self.omitted_warning(&link).await);
         line.warnings.extend(self.unsaved_warning(&link.anchor).await);
-        if !self.fs().shares_names() {
+        if !self.fs().names().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
         }
         line.warnings.extend(self.take_shares(ShareTable::of(link, until)).await.err().map(|why| why.message));
@@ -224,7 +224,8 @@ impl LocalNode {
         let mut line = ShareLine { warnings: Vec::new(), ..line.ok_or_else(unknown)? };
         let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
         line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
-        let untold: Vec<_> = health::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
+        let untold: Vec<_> =
+            health::tell_all(self).await.iter().map(|peer| self.fs().names().machine_name(peer)).collect();
         if !untold.is_empty() {
             line.warnings.push(format!(
                 "Could not reach {}. The link will be revoked there at the next connection.",
@@ -269,8 +270,8 @@ impl LocalNode {
         let shared = self.fs().view_anchor(&link.anchor).await?;
         let mut lists = Vec::from_iter(link.sharer.iter().map(|sharer| sharer.exclude.clone()));
         // The sharing machine also knows the patterns that it has got since.
-        if link.sharer.as_ref().is_none_or(|sharer| sharer.peer == self.fs().local().to_string()) {
-            lists.push(self.fs().synced_patterns(&shared.view.tree().name).await?);
+        if link.sharer.as_ref().is_none_or(|sharer| sharer.peer == self.fs().names().local().to_string()) {
+            lists.push(self.fs().names().synced_patterns(&shared.view.tree().name).await?);
         }
         shared.without_hidden(&lists).await
     }

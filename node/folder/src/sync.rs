@@ -315,14 +315,14 @@ pub struct SyncDeps {
 
 impl SyncDeps {
     fn is_offline(&self) -> bool {
-        self.locate.reachable() == 0 && !self.fs.is_all_connected()
+        self.locate.reachable() == 0 && !self.fs.trees().attendance().is_all_connected()
     }
 
     /// Returns the timeline that a synced folder writes to.
     fn timeline_of(&self, record: &SyncRecord) -> Option<Timeline> {
-        let stored = self.fs.named(&record.name);
+        let stored = self.fs.names().named(&record.name);
         let two_way = stored.active().find(|line| record.is_two_way() && line.current().lineage.has_state);
-        two_way.or_else(|| stored.timeline_by(&self.fs.local())).cloned()
+        two_way.or_else(|| stored.timeline_by(&self.fs.names().local())).cloned()
     }
 
     fn copies_of(&self, record: &SyncRecord) -> Option<u8> {
@@ -334,7 +334,8 @@ impl SyncDeps {
     /// machine or the `copies` command may have changed them. The settings then survive the removal of the stored
     /// folder.
     fn follow_stored_options(&self, record: &mut SyncRecord) {
-        record.options.encrypt |= self.fs.named(&record.name).active().any(|line| line.current().wrapped_key.is_some());
+        record.options.encrypt |=
+            self.fs.names().named(&record.name).active().any(|line| line.current().wrapped_key.is_some());
         if let Some(asked) = record.options.replicas
             && let Some(stored) = self.copies_of(record)
             && (stored == asked || !record.has_new_copy_count)
@@ -347,7 +348,7 @@ impl SyncDeps {
     /// Returns the identities of the synced folders whose paths lie inside `top`. Blocks.
     fn folders_inside(&self, top: &Path) -> Vec<FileId> {
         let resolved = canonicalize(top).unwrap_or_else(|_| top.to_owned());
-        let paths = self.fs.synced_sources().into_iter().map(|source| source.path);
+        let paths = self.fs.names().synced_sources().into_iter().map(|source| source.path);
         let inside = paths.filter(|path| *path != top && path.starts_with(&resolved));
         inside.filter_map(|path| Some(p2p_node_platform::status(&path).ok()?.id)).collect()
     }
@@ -417,7 +418,7 @@ impl SyncService {
         let service = Self { deps, tasks, folders: Arc::default(), changing: Arc::default() };
         service.tasks.task(known::watch_renames(service.deps.clone()).boxed());
         let folders = Arc::downgrade(&service.folders);
-        service.deps.fs.find_synced_with(move || {
+        service.deps.fs.names().find_synced_with(move || {
             let source = |folder: &RunningFolder| {
                 let WorkerView { record, takes_all_names, inventory_access, .. } = &*folder.view.borrow();
                 let may_differ = record.is_two_way() && !takes_all_names;
@@ -446,7 +447,7 @@ impl SyncService {
         let (shown, view) = watch::channel(WorkerView::new(record.clone()));
         let deps = self.deps.clone();
         let work = if record.is_two_way() {
-            let name = deps.fs.two_way(&record.name);
+            let name = deps.fs.writer().two_way(&record.name);
             FolderWorker::keep_running(deps, shown, receiver, move || TwoWayRounds::new(name.clone())).boxed()
         } else {
             FolderWorker::keep_running(deps, shown, receiver, OneWayRounds::default).boxed()
@@ -602,7 +603,9 @@ impl SyncService {
     /// files. A folder that cannot be scanned now does so in its next round.
     #[boxed]
     pub async fn rewrite_inventories(&self) {
-        for folder in self.list().into_iter().filter(|folder| self.deps.fs.two_way_versions(&folder.name).is_some()) {
+        for folder in
+            self.list().into_iter().filter(|folder| self.deps.fs.writer().two_way_versions(&folder.name).is_some())
+        {
             lock(&self.deps.stale_inventories).insert(folder.path.clone());
             let _stopped_meanwhile = self.scan(&folder.path).await;
         }
@@ -792,7 +795,7 @@ impl SyncService {
         view.record.remove(&self.deps.store).await?;
         drop(changing);
         let folder = view.describe(&self.deps.fs);
-        self.deps.fs.release_synced(&folder.name).await?;
+        self.deps.fs.writer().release_synced(&folder.name).await?;
         Ok(folder)
     }
 

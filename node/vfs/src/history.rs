@@ -1,15 +1,18 @@
-//! Version history: comparison, restoration, retention and the trash (`docs/dev/history.md`).
+//! The fourth floor: keeps, compares and restores earlier versions (`docs/dev/history.md`).
 //!
-//! [`changes`] compares two versions, [`removed`] finds deleted paths, [`restore`] restores them, [`usage`] measures
-//! the space that versions use, and [`forget`] drops versions. The [`trash`] keeps the [`deletions`] and the
-//! [`handovers`] of pruned versions, and [`dropped`] lists the versions that a user has dropped. [`retention`] prunes
-//! versions, [`expiry`] runs when retention periods end, and [`rules`] holds the pure decision logic for all of these.
-//! [`erase`] removes one path from all of them.
+//! [`retention`] prunes versions at each of the writer's [`commits`], [`expiry`] runs when retention periods end, and
+//! [`rules`] holds the pure decisions of both. The [`trash`] keeps the [`deletions`] and the [`handovers`] of pruned
+//! versions. [`changes`] compares two versions, [`removed`] finds deleted paths, and [`restore`] restores them.
+//! [`remove`] and [`rename`] act on a whole name with its history. [`forget`] drops versions, [`dropped`] keeps those
+//! restorable for a while, and [`overwrite`] has their freed chunks overwritten.
 
 mod changes;
+pub(crate) mod commits;
 mod deletions;
 mod destinations;
 pub(crate) mod dropped;
+pub(crate) mod erased_paths;
+pub(crate) mod erasure_requests;
 mod expiry;
 mod forget;
 mod handovers;
@@ -18,6 +21,7 @@ pub(crate) mod overwrite;
 mod path_history;
 pub(crate) mod remove;
 mod removed;
+pub(crate) mod rename;
 mod restore;
 pub(crate) mod retention;
 pub(crate) mod rewrites;
@@ -26,11 +30,18 @@ pub(crate) mod trash;
 mod trash_tree;
 pub(crate) mod usage;
 
-use std::cmp::Reverse;
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use p2p_node_content::inspect::ReadError;
-use p2p_protocol::catalogue::Publication;
+use p2p_node_cluster::{
+    copies::{archive::ArchiveRecords, fetch::FetchService, locate::LocateService, replicate::ReplicateService},
+    names::catalogue::CataloguePublisher,
+};
+use p2p_node_content::{inspect::Inspect, pin::PinService};
+use p2p_node_store::Store;
+use p2p_node_util::worker::TaskGroup;
+use tokio::sync::Notify;
 
+use self::overwrite::Overwrites;
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
     destinations::RemovedEntry,
@@ -41,38 +52,64 @@ pub use self::{
     usage::NameUsage,
 };
 pub(crate) use self::{rules::trash::is_scratch, usage::short_id};
-use crate::{Fs, Result, trees::TreePath};
+use crate::{
+    names::{Names, login::LoginAccount},
+    trees::Trees,
+    writer::Writer,
+};
 
 /// Maximum number of versions read concurrently, to hide the latency of a slow link.
 pub(crate) const CONCURRENT_VERSIONS: usize = 16;
 
-/// Access to the earlier versions of all names: their changes, their retention, and restoring from them.
-#[derive(Clone, Copy, Debug)]
-pub struct Past<'a> {
-    pub(crate) fs: &'a Fs,
+/// What this floor depends on. [`FsDeps`](crate::FsDeps) describes the fields.
+pub(crate) struct HistoryDeps {
+    pub(crate) store: Store,
+    pub(crate) archive: Option<ArchiveRecords>,
+    pub(crate) locate: LocateService,
+    pub(crate) fetch: FetchService,
+    pub(crate) replicate: ReplicateService,
+    pub(crate) catalogue: CataloguePublisher,
+    pub(crate) inspect: Inspect,
+    pub(crate) pin: PinService,
+    pub(crate) trash_period: Duration,
+    pub(crate) grace_period: Duration,
+    pub(crate) scratch: PathBuf,
+    pub(crate) tasks: TaskGroup,
 }
 
-impl Fs {
-    /// Returns the version history of the names that this handle sees.
-    pub fn past(&self) -> Past<'_> {
-        Past { fs: self }
+#[derive(Default)]
+pub(crate) struct HistoryState {
+    overwrites: Overwrites,
+    /// Notified when something that an open erasure waits for may have changed.
+    erasure_news: Notify,
+}
+
+/// Handle to the earlier versions of all names. Cheap to clone.
+#[derive(Clone, derive_more::Debug)]
+#[debug("History {{ .. }}")]
+pub struct History {
+    writer: Writer,
+    deps: Arc<HistoryDeps>,
+    shared: Arc<HistoryState>,
+}
+
+impl History {
+    pub(crate) fn with_login(&self, login: Option<Arc<dyn LoginAccount>>) -> Self {
+        Self { writer: self.writer.with_login(login), ..self.clone() }
     }
-}
 
-impl Past<'_> {
-    /// Returns the version that a reference reads from, the path in it, and all versions of its timeline that have
-    /// content, newest first.
-    pub(crate) async fn find_past(&self, reference: &str) -> Result<(Publication, TreePath, Vec<Publication>)> {
-        self.fs.prepare_read(reference, false).await?;
-        let reference = &self.fs.deps.inspect.disambiguate(reference).await?;
-        let (version, path) = self.fs.find_after_catalogue_sync(reference, || self.fs.find_version(reference)).await?;
-        let shared = self.fs.deps.catalogue.shared(&version.subject());
-        let line = shared.timeline_of(&version).ok_or_else(|| ReadError::UnknownName(reference.clone()))?;
-        let mut versions = [line.versions(), &self.fs.snapshots(line)].concat();
-        versions.retain(|version| version.is_content() && self.fs.may_see(version));
-        // Sort the current version first. A head made from an outdated base can have a higher number without being its
-        // successor.
-        versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));
-        Ok((version, path, versions))
+    /// Returns the floor that reads and edits trees.
+    pub fn trees(&self) -> &Trees {
+        self.writer.trees()
+    }
+
+    /// Returns the floor that answers questions about names and versions.
+    pub fn names(&self) -> &Names {
+        self.writer.names()
+    }
+
+    /// Returns the floor that creates versions.
+    pub fn writer(&self) -> &Writer {
+        &self.writer
     }
 }

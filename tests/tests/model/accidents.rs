@@ -257,7 +257,7 @@ pub async fn long_absence(world: &mut World, step: &Step) -> Verdict {
     events::skip_date(world, 35 * DAY);
     events::restart(world, step).await?;
     world.wait(SETTLE).await;
-    let misses_none = world.machines.client(step.machine).node.fs().is_all_connected();
+    let misses_none = world.machines.client(step.machine).node.fs().trees().attendance().is_all_connected();
     require!(NOT_KNOWING_OPENS_NOTHING, !misses_none, "after `{step}`, what only the others have counts as lost");
     Ok(())
 }

@@ -111,7 +111,7 @@ pub async fn outlast_their_versions(world: &mut World, seed: u64) -> Verdict {
     for (content, paths) in owed {
         let mut is_kept = false;
         for path in &paths {
-            let listed = client.node.fs().past().path_history(&format!("{NAME}/{path}")).await;
+            let listed = client.node.fs().history().path_history(&format!("{NAME}/{path}")).await;
             for listed in listed.unwrap_or_default() {
                 let path = listed.path.join("/");
                 let Publication { publisher, version, .. } = listed.version;

@@ -30,7 +30,7 @@ pub async fn restore_makes_a_parent(world: &mut World, step: &Step) -> Verdict {
     world.wait(SETTLE).await;
     let other = world.machines.client(neighbour(step));
     other.command::<RestoreRequest>(json!({ "reference": own.reference("private/a") })).await.unwrap();
-    let view = other.node.fs().view(&own.name).await.unwrap();
+    let view = other.node.fs().writer().view(&own.name).await.unwrap();
     let mode = view.lookup(&["private".to_owned()]).await.unwrap().unwrap().annotation.metadata.mode;
     require!(POLICY_BELONGS_TO_THE_NAME, mode == Some(0o700), "the directory has the mode {mode:?}");
     Ok(())

@@ -254,7 +254,7 @@ async fn the_history_of_a_database_has_the_versions_in_which_only_its_log_change
         fs::write(home.machines.home(NAS, &format!("docs/{folder}/x.db-wal")), log("more")).expect("a writable file");
         home.add(NAS, "docs", json!({ "name": "docs" })).await;
     }
-    let changes = home.on(NAS).node.fs().past().path_history("docs/a/x.db").await.expect("it has a history");
+    let changes = home.on(NAS).node.fs().history().path_history("docs/a/x.db").await.expect("it has a history");
     assert_eq!(Vec::from_iter(changes.iter().map(|change| change.version.version)), [2, 1]);
 }
 

@@ -378,7 +378,7 @@ async fn a_loss_notice_is_dismissed_only_if_it_concerns_the_erased_file() {
         let home = with_secret(2).await;
         for path in ["docs/passport", "docs/text"] {
             let notice = p2p_node::vfs::FsNotice::Lost { name: "docs".to_owned(), path: path.to_owned(), at };
-            home.on(DESK).node.fs().give_notice(notice).await.expect("the store works");
+            home.on(DESK).node.fs().names().give_notice(notice).await.expect("the store works");
         }
         home.on(NAS).erase("docs/passport").await.expect("it begins");
         home.confirm_on(&[DESK], "docs").await;

@@ -264,7 +264,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
 
     let laptop = home.on(LAPTOP).node;
     let names = ["current", "removed", "present"];
-    let versions = names.map(|name| laptop.fs().find_version(name).unwrap().0);
+    let versions = names.map(|name| laptop.fs().names().find_version(name).unwrap().0);
     home.rm_now(LAPTOP, "removed").await;
     // A compromised laptop signs removals that the real program would never sign.
     for version in versions.clone() {

@@ -107,7 +107,7 @@ async fn writes_count_before_and_after_they_are_published() {
         assert_protected(&client, app, line, "").await;
     }
     client.http(Login::Drive, "DELETE /dav/School/b/.p2pignore", "").await.expect("the owner may");
-    client.node.fs().published("School").await.unwrap();
+    client.node.fs().writer().published("School").await.unwrap();
     client.http(app, "DELETE /dav/School/b", "").await.expect("it has no patterns any more");
 }
 

@@ -101,6 +101,6 @@ async fn name_with_a_hundred_writers_is_read_fresh_and_pruned() {
             client.history("build").await.unwrap().len() == 3
         })
         .await;
-        assert_eq!(client.node.fs().named("build").active().flat_map(|line| line.heads()).count(), 1);
+        assert_eq!(client.node.fs().names().named("build").active().flat_map(|line| line.heads()).count(), 1);
     }
 }

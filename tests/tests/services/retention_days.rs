@@ -21,15 +21,15 @@ async fn start() -> Services {
     let (peer, store) = (keypair.public().to_peer_id(), Store::in_memory(64 << 20));
     record_log_origin(&store, &peer, true).await.expect("the store is writable");
     let node = Services::build(fabric.join(peer), store, keypair, config).await.expect("the services start");
-    let mut transaction = node.fs.begin_new("docs").await.expect("the name is unused");
+    let mut transaction = node.fs.writer().begin_new("docs").await.expect("the name is unused");
     (0..10).for_each(|number| transaction.mkdir(&[number.to_string(), format!("in {number}")], true));
     transaction.commit(Durability::Copies).await.expect("it is published");
     node
 }
 
 async fn edit(node: &Services, change: impl FnOnce(&mut Transaction)) {
-    let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
-    let mut transaction = node.fs.begin(tree).expect("it has no writer");
+    let (tree, _) = node.fs.writer().resolve_tree("docs").await.expect("the name exists");
+    let mut transaction = node.fs.writer().begin(tree).expect("it has no writer");
     change(&mut transaction);
     transaction.commit(Durability::Copies).await.expect("it is published");
 }
@@ -40,7 +40,14 @@ async fn idle(hours: u32) {
 }
 
 async fn versions(node: &Services) -> Vec<u64> {
-    node.fs.history("docs").await.expect("the name exists").iter().map(|version| version.version).collect()
+    node.fs
+        .writer()
+        .list_versions("docs")
+        .await
+        .expect("the name exists")
+        .iter()
+        .map(|version| version.version)
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,10 +73,10 @@ async fn an_idle_name_is_pruned_and_a_deleted_path_stays_for_the_trash_period() 
 #[ignore = "CI runs it"]
 async fn a_command_is_refused_rather_than_delete_a_version_that_is_kept() {
     let node = start().await;
-    let root = node.fs.find_version("docs").expect("the name exists").0.root;
+    let root = node.fs.names().find_version("docs").expect("the name exists").0.root;
     for version in 2..=MAX_VERSIONS + 1 {
         let request = TreeRequest { name: Some("docs".into()), keep: Some(0), ..TreeRequest::default() };
-        let mut transaction = node.fs.begin_tree(request, Author::Command).await.expect("it has no writer");
+        let mut transaction = node.fs.writer().begin_tree(request, Author::Command).await.expect("it has no writer");
         transaction.set_root(root, None, None);
         transaction.mkdir(&[format!("new {version}")], false);
         let committed = transaction.commit(Durability::Copies).await;
@@ -81,11 +88,11 @@ async fn a_command_is_refused_rather_than_delete_a_version_that_is_kept() {
 #[tokio::test(start_paused = true)]
 async fn the_last_version_of_each_day_stays_whatever_made_it() {
     let node = start().await;
-    let today = node.fs.find_version("docs").expect("the name exists").0.time_milliseconds;
+    let today = node.fs.names().find_version("docs").expect("the name exists").0.time_milliseconds;
     for (day, name) in [(1, "a"), (2, "b"), (2, "c"), (3, "d")] {
-        let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
+        let (tree, _) = node.fs.writer().resolve_tree("docs").await.expect("the name exists");
         let request = TreeRequest { name: Some("docs".into()), ..TreeRequest::default() };
-        let mut transaction = node.fs.begin_tree(request, Author::Command).await.expect("it has no writer");
+        let mut transaction = node.fs.writer().begin_tree(request, Author::Command).await.expect("it has no writer");
         transaction.set_root(tree.root(), None, Some(tree));
         transaction.set_time(today - (10 - day) * 86_400_000);
         transaction.mkdir(&[name.into()], false);

@@ -331,7 +331,7 @@ async fn newly_joined() {
     home.machines.kill(NAS).await;
     home.machines.kill(DESK).await;
     home.machines.start(DESK).await;
-    until("the mark stays cleared", async || !home.on(DESK).node.fs().is_joining()).await;
+    until("the mark stays cleared", async || !home.on(DESK).node.fs().names().is_joining()).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -188,7 +188,7 @@ async fn conflicted_copy_stays_private_and_a_paused_folder_warns_its_sharer() {
     let copy = "pins (conflicted copy 2026-05-03 101500)".to_owned();
     let nas = home.on(NAS);
     nas.http(Login::Drive, &format!("PUT /dav/docs/{}", copy.replace(' ', "%20")), "other").await.unwrap();
-    let entry = nas.node.fs().view("docs").await.unwrap().lookup(&[copy]).await.unwrap().unwrap();
+    let entry = nas.node.fs().writer().view("docs").await.unwrap().lookup(&[copy]).await.unwrap().unwrap();
     assert_eq!(entry.annotation.metadata.mode, Some(0o600));
 
     home.sync_with(NAS, json!({ "two_way": true, "paused": true })).await.unwrap();

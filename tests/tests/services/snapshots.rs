@@ -7,7 +7,7 @@ use p2p_node::{
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
-    vfs::{Author, Durability, TreeParent, TreeRequest, trees::EditableTree},
+    vfs::{Author, Durability, EditableTree, TreeParent, TreeRequest},
 };
 use p2p_protocol::{catalogue::VersionParent, replication::KeyRange};
 use tokio::time::{advance, sleep};
@@ -18,10 +18,11 @@ const NEW_YEAR: u64 = 1_893_499_200_000;
 
 /// Publishes the version of a day, which replaces one folder.
 async fn publish(node: &Services, day: u64) {
-    let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
+    let (tree, _) = node.fs.writer().resolve_tree("docs").await.expect("the name exists");
     let parent = TreeParent::Given(VersionParent::Unknown);
     let request = TreeRequest { name: Some("docs".into()), parent, ..TreeRequest::default() };
-    let mut transaction = node.fs.begin_tree(request, Author::Sync(day + 1)).await.expect("it has no other writer");
+    let mut transaction =
+        node.fs.writer().begin_tree(request, Author::Sync(day + 1)).await.expect("it has no other writer");
     transaction.set_root(tree.root(), None, Some(tree));
     transaction.set_time(NEW_YEAR + day * DAY.as_millis() as u64);
     transaction.remove(&["today".into()]);
@@ -52,7 +53,7 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
     record_log_origin(&store, &peer, true).await.expect("the store is writable");
     let node = Services::build(fabric.join(peer), store, keypair, config).await.expect("the services start");
     let folders = (0..100).map(|number| number.to_string()).chain(["today".into()]);
-    let mut transaction = node.fs.begin_new("docs").await.expect("the name is unused");
+    let mut transaction = node.fs.writer().begin_new("docs").await.expect("the name is unused");
     folders.for_each(|name| transaction.mkdir(&[name.clone(), format!("in {name}")], true));
     transaction.commit(Durability::Copies).await.expect("it is published");
 
@@ -73,15 +74,15 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
     assert!(snapshots <= 8 && rows <= 8 * 8, "a month costs the folders that changed and the nodes of their manifest");
 
     // Snapshots follow a rename, and obey the name's number of copies.
-    let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
-    node.fs.release_synced("docs").await.expect("the claim ends");
-    let tree = EditableTree { head: node.fs.current_of(&tree.head).expect("a head"), ..tree };
-    let [renamed, _] = node.fs.rename(&tree, "papers").await.expect("it is renamed");
-    node.fs.set_copy_count(&renamed.publication, 2).await.expect("it is set");
+    let (tree, _) = node.fs.writer().resolve_tree("docs").await.expect("the name exists");
+    node.fs.writer().release_synced("docs").await.expect("the claim ends");
+    let tree = EditableTree { head: node.fs.names().current_of(&tree.head).expect("a head"), ..tree };
+    let [renamed, _] = node.fs.history().rename(&tree, "papers").await.expect("it is renamed");
+    node.fs.writer().set_copy_count(&renamed.publication, 2).await.expect("it is set");
     for (date, day) in [("2030-02-28", "58"), ("2030-12-05", "338")] {
         let (head, _) = node.inspect.find_version(&format!("papers@{date}")).expect("there is a snapshot");
         assert_eq!(head.replicas, 2);
         let tree = EditableTree { name: "papers".into(), head, key: None };
-        node.fs.locate_entry(&tree, &["today".into(), day.into()]).await.expect("it has that day's folder");
+        node.fs.trees().locate_entry(&tree, &["today".into(), day.into()]).await.expect("it has that day's folder");
     }
 }

@@ -102,8 +102,10 @@ async fn deleted_files_follow_a_rename_and_get_the_copies_of_their_name() {
     until("it is in the trash", async || trash(&home, DESK).await == ["docs/old"]).await;
     let request = json!({ "sources": ["docs"], "destination": "papers" });
     home.on(DESK).command::<MvRequest>(request).await.expect("it is renamed");
-    until("the first tree is gone", async || home.on(NAS).node.fs().named("docs").timelines()[0].keepers().len() == 1)
-        .await;
+    until("the first tree is gone", async || {
+        home.on(NAS).node.fs().names().named("docs").timelines()[0].keepers().len() == 1
+    })
+    .await;
     home.wait_for_gc_cycle().await;
     let (chunks, _) = home.stat(NAS, "papers@1/old").await;
     home.on(NAS).command::<CopiesRequest>(json!({ "reference": "papers", "copies": 2 })).await.expect("it is set");

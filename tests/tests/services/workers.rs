@@ -135,7 +135,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     home.put(NAS, "edited/new", "new").await;
     nas.node.end_login("lost".to_owned()).await.expect("it is saved");
     nas.node.services().catalogue.member_list().notify();
-    nas.node.fs().past().review_erasures();
+    nas.node.fs().history().review_erasures();
     for number in 0..900 {
         home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
     }

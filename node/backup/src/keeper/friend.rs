@@ -126,7 +126,11 @@ impl KeptFriend {
 
     fn now(&self) -> KeeperTime {
         let dismissals = lock(&self.settings).dismissals + 1;
-        KeeperTime { running: self.deps.fs.running_seconds(), date: since_epoch().as_millis() as u64, dismissals }
+        KeeperTime {
+            running: self.deps.fs.names().running_seconds(),
+            date: since_epoch().as_millis() as u64,
+            dismissals,
+        }
     }
 
     /// Runs `work` on a blocking thread, once all earlier changes have ended.

@@ -59,7 +59,7 @@ impl FriendService {
         let reclaimed = lock(&self.removed).entry(settings.link.port).or_default().clone();
         let announcing = async move {
             if let Some(writer) = writer {
-                let waited = deps.fs.running_seconds().saturating_sub(removed_at);
+                let waited = deps.fs.names().running_seconds().saturating_sub(removed_at);
                 let patience = Duration::from_secs(WAIT_SECONDS.saturating_sub(waited));
                 let serve = |link| tell_when_connected(link, writer, ended.clone());
                 let telling = async {

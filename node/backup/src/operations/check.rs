@@ -237,7 +237,7 @@ impl<'a> BackupCheck<'a> {
         let version = current.version.clone();
         let length = restored.len() as u64;
         let stored = self.job.bridge.run(async move {
-            let entry = fs.walk(version).await.ok()?.below(&inside).await.ok()?;
+            let entry = fs.names().walk(version).await.ok()?.below(&inside).await.ok()?;
             bytes_of(fs, entry, offset, length).try_collect::<Vec<Bytes>>().await.ok()
         })?;
         match stored {

@@ -63,7 +63,7 @@ impl BackupDeps {
         name: &str,
         bridge: RuntimeBridge,
     ) -> Result<TargetConnection> {
-        let writer = short_hash(&format!("{}/{name}", self.fs.local()));
+        let writer = short_hash(&format!("{}/{name}", self.fs.names().local()));
         let storage = storage::connect(target, access, &writer, &bridge, &self.bandwidth, self.links.clone())?;
         Ok(TargetConnection { target: target.clone(), storage, bridge, writer, faults: FileFaults::default() })
     }
@@ -72,6 +72,6 @@ impl BackupDeps {
 pub(crate) type FileBytes = BoxStream<'static, Result<Bytes, String>>;
 
 pub(crate) fn bytes_of(fs: Fs, entry: FsEntry, offset: u64, length: u64) -> FileBytes {
-    let opened = stream::once(async move { fs.open(&entry, offset, length).await });
+    let opened = stream::once(async move { fs.names().open(&entry, offset, length).await });
     opened.try_flatten().map_err(|why| why.to_string()).boxed()
 }

@@ -55,7 +55,7 @@ impl ConfiguredBackup {
 
     /// Returns whether the next run has an erasure to carry out.
     pub(crate) fn has_erasure_due(&self) -> bool {
-        let erasures = self.deps.fs.past().erasures_for_backups();
+        let erasures = self.deps.fs.erasing().erasures_for_backups();
         erasures.iter().any(|erasure| self.progress_of(erasure).pass != Some(erasure.pass))
     }
 
@@ -74,7 +74,7 @@ impl ConfiguredBackup {
 
 /// Carries out the erasures that are due.
 pub(crate) fn erase_due(job: &BackupJob) -> Result<()> {
-    for erasure in job.fs().past().erasures_for_backups() {
+    for erasure in job.fs().erasing().erasures_for_backups() {
         let mut progress = job.progress_of(&erasure);
         if progress.pass == Some(erasure.pass) {
             continue;
@@ -85,7 +85,7 @@ pub(crate) fn erase_due(job: &BackupJob) -> Result<()> {
         }
         progress.pass = Some(erasure.pass);
         note(job, &erasure, progress);
-        job.fs().past().review_erasures();
+        job.fs().history().review_erasures();
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ pub(crate) fn note_freed(job: &BackupJob, quota: &TargetQuota) {
             progress.deleted_at.take_if(is_freed);
         }
     });
-    job.fs().past().review_erasures();
+    job.fs().history().review_erasures();
 }
 
 fn note(job: &BackupJob, erasure: &BackupErasure, progress: ErasureInBackup) {
@@ -214,7 +214,7 @@ fn tell_of_copies(job: &BackupJob, erasure: Arc<BackupErasure>) -> Result<()> {
     let copies = remaining_copies(job, &erasure)?;
     let fs = job.fs().clone();
     let name = job.name.clone();
-    Ok(job.bridge.run(async move { fs.past().tell_of_copies(&erasure, &name, copies).await })??)
+    Ok(job.bridge.run(async move { fs.erasing().tell_of_copies(&erasure, &name, copies).await })??)
 }
 
 /// Returns the paths at which the covered snapshots still have the erased content.

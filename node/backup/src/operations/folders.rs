@@ -8,9 +8,9 @@ use crate::repository::snapshot::VersionSnapshot;
 /// Returns whether the folder whose newest snapshot is `last` is still stored, has been removed, or is unknown.
 pub(crate) async fn fate_of(fs: &Fs, last: &VersionSnapshot) -> FolderFate {
     if let Some((root, _label)) = last.path.split_once('/') {
-        return root.parse().map_or(FolderFate::Unknown, |root| fs.fate_of_content(root));
+        return root.parse().map_or(FolderFate::Unknown, |root| fs.names().fate_of_content(root));
     }
-    fs.fate_of(&trace_of(last)).await
+    fs.names().fate_of(&trace_of(last)).await
 }
 
 fn trace_of(snapshot: &VersionSnapshot) -> FolderTrace {
@@ -27,5 +27,5 @@ pub(crate) fn is_ahead(fs: &Fs, snapshot: &VersionSnapshot, current: &Publicatio
     let tags = &snapshot.tags;
     let publisher = tags.publisher.as_deref().and_then(|peer| peer.parse().ok());
     let is_it = |version: &Publication| tags.traits.describes(version);
-    !snapshot.path.contains('/') && !is_it(current) && fs.has_missed(&trace_of(snapshot), publisher, is_it)
+    !snapshot.path.contains('/') && !is_it(current) && fs.names().has_missed(&trace_of(snapshot), publisher, is_it)
 }

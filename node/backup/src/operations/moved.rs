@@ -59,7 +59,7 @@ fn stamps_in(job: &BackupJob, versions: Vec<Publication>) -> Result<HashSet<Time
             false
         };
         for version in versions {
-            let view = View::of(&fs, fs.open_version(version)?);
+            let view = View::of(fs.names(), fs.names().open_version(version)?);
             if view.is_directory(&[]).await? {
                 view.search(&[], usize::MAX, note).await?;
             }

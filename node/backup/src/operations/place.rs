@@ -41,7 +41,7 @@ impl BackupDeps {
         if path.ancestors().find(|above| above.exists()).is_some_and(is_in_store_mount) {
             return inside("a mount of p2p-node".to_owned());
         }
-        match self.fs.synced_sources().into_iter().find(|folder| path.starts_with(resolved(&folder.path))) {
+        match self.fs.names().synced_sources().into_iter().find(|folder| path.starts_with(resolved(&folder.path))) {
             Some(folder) => inside(format!("the synced folder {}", folder.name)),
             None => Ok(()),
         }
@@ -74,12 +74,12 @@ async fn repository_configs(fs: Fs) -> Vec<Bytes> {
     let is_repository = |version: &Publication| {
         std::future::ready(version.lineage.writer.is_some_and(|writer| writer.kind == WriterKind::Restic))
     };
-    let mut repositories = fs.all_names().await.try_filter(is_repository);
+    let mut repositories = fs.names().all_names().await.try_filter(is_repository);
     let mut configs = Vec::new();
     while let Ok(Some(version)) = repositories.try_next().await {
         let Some(name) = version.name else { continue };
         let read = async {
-            let entry = fs.view(&name).await.ok()?.lookup(&[REPOSITORY_CONFIG.to_owned()]).await.ok()??;
+            let entry = fs.writer().view(&name).await.ok()?.lookup(&[REPOSITORY_CONFIG.to_owned()]).await.ok()??;
             bytes_of(fs.clone(), entry, 0, MAX_BYTES).try_collect::<Vec<_>>().await.ok()
         };
         configs.extend(read.await.map(|pieces| Bytes::from(pieces.concat())));

@@ -76,7 +76,7 @@ pub(crate) fn forget_expired(job: &BackupJob, session: &RepositorySession, snaps
 }
 
 fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
-    let now = job.fs().running_seconds();
+    let now = job.fs().names().running_seconds();
     let expired = expired(job, snapshots);
     let ledger = job.ledger();
     let is_due = ledger.thinned_at.is_none_or(|at| now.abs_diff(at) >= DAY_SECONDS);
@@ -193,7 +193,7 @@ fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -
     let mut outcome = PruneOutcome::default();
     // Drop removed folders only with full knowledge. Otherwise a folder may have been restored or renamed without this
     // machine knowing.
-    if job.fs().knows_all_names() && !has_gaps {
+    if job.fs().names().knows_all_names() && !has_gaps {
         for (folder, awaited) in selection.removed.iter().filter(|(folder, _)| !moved.contains(*folder)) {
             let all = snapshots.of_folder(folder);
             let name = all.last().map(|last| shown(&last.path).to_owned());
@@ -248,7 +248,7 @@ fn prune_in(
 /// Records and returns when each of this network's snapshots was first seen. Snapshots of an earlier network never
 /// expire, because they may be all that is left of that network.
 pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<Id, u64> {
-    let now = job.fs().running_seconds();
+    let now = job.fs().names().running_seconds();
     let before = job.ledger().seen;
     // Keep the entries of unreadable snapshots: a repair uses them to recognise a damaged snapshot as this network's.
     let mut seen = BTreeMap::from_iter(snapshots.unreadable.iter().filter_map(|id| Some((*id, *before.get(id)?))));
@@ -263,7 +263,7 @@ pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<I
 /// Returns the snapshots that the retention policy no longer keeps.
 fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
     let seen = note_ages(job, snapshots);
-    let now = job.fs().running_seconds();
+    let now = job.fs().names().running_seconds();
     let mut expired = BTreeSet::new();
     for own in snapshots.folders_of(job.deps.network()) {
         let kept = retained(&Vec::from_iter(own.iter().map(|snapshot| AgedSnapshot {

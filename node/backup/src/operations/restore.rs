@@ -69,7 +69,7 @@ pub(crate) fn restore(
         BackupRestore { deps, bridge, options, snapshots: &snapshots, blobs: BlobReader::open(&session)?, progress };
     // If this machine has just joined, wait until it has received the network's names.
     let fs = deps.fs.clone();
-    bridge.run(async move { drop(fs.all_names().await) })?;
+    bridge.run(async move { drop(fs.names().all_names().await) })?;
     let all = restore.choose().map_err(|why| match restored.len() {
         0 => why,
         count => unreadable(format!("{count} of its snapshots cannot be read. {why}")),

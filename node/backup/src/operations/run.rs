@@ -184,7 +184,7 @@ fn tell_of_forks(job: &BackupJob, forked: &[(String, i64)]) -> Vec<(String, i64)
         let time = rustic_core::jiff::Timestamp::from_second(*seconds).unwrap_or_default().to_string();
         let notice = p2p_node_vfs::FsNotice::OnlyInBackup { name: name.clone(), time };
         let fs = job.fs().clone();
-        matches!(job.bridge.run(async move { fs.give_notice(notice).await }), Ok(Ok(())))
+        matches!(job.bridge.run(async move { fs.names().give_notice(notice).await }), Ok(Ok(())))
     };
     forked.iter().filter(|fork| told.contains(fork) || tell(fork)).cloned().collect()
 }
@@ -252,7 +252,7 @@ impl BackupRun<'_> {
         job.progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
         let versions = Vec::from_iter(queue.iter().map(|due| due.selected.version.clone()));
         let fs = job.fs().clone();
-        let _held = job.bridge.spawn(async move { fs.hold(versions).await });
+        let _held = job.bridge.spawn(async move { fs.names().hold(versions).await });
         while !queue.is_empty() {
             let began = Instant::now();
             let mut finished = Vec::new();
@@ -307,7 +307,7 @@ impl BackupRun<'_> {
             if is_keyless(&version) {
                 return Ok(PassContent::Keyless(version.root, fs.keyless_car(&version).await?));
             }
-            let top = fs.walk(version).await?;
+            let top = fs.names().walk(version).await?;
             Ok::<_, p2p_node_vfs::FsError>(PassContent::Tree(
                 VersionTops { state: top.two_way_state().await, top }.into(),
             ))
@@ -419,7 +419,7 @@ impl BackupRun<'_> {
         let snapshot = SnapshotFile {
             time: time.to_zoned(TimeZone::system()),
             program_version: concat!("p2p-node ", env!("CARGO_PKG_VERSION")).to_owned(),
-            hostname: self.job.fs().machine_name(&self.job.fs().local()),
+            hostname: self.job.fs().names().machine_name(&self.job.fs().names().local()),
             tags: encoded,
             description: if lacking.is_empty() { None } else { serde_json::to_string(lacking).ok() },
             paths: made.paths,

@@ -174,18 +174,21 @@ impl BackupJob {
 /// Returns the current versions and the versions in conflict with them. Their folder ids are not assigned yet.
 async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
     // `all_names` waits for the other machines after a start, and `names` publishes the drives' pending writes.
-    drop(fs.all_names().await);
-    let mut currents: Vec<Publication> = fs.names().await.try_collect().await?;
+    drop(fs.names().all_names().await);
+    let mut currents: Vec<Publication> = fs.writer().list_names().await.try_collect().await?;
     // Skip versions that this machine may not change: in an open network, any stranger could otherwise fill the backup
     // disk.
-    currents.retain(|current| fs.may_change(current));
+    currents.retain(|current| fs.names().may_change(current));
     // If several versions share a name, the one that the bare name resolves to keeps it as its snapshot path.
     let is_given = |current: &Publication| {
-        current.name.as_ref().is_some_and(|name| fs.find_version(name).is_ok_and(|(given, _)| given == *current))
+        current
+            .name
+            .as_ref()
+            .is_some_and(|name| fs.names().find_version(name).is_ok_and(|(given, _)| given == *current))
     };
     currents.sort_by_cached_key(|current| (current.name.clone(), !is_given(current), current.publisher));
     // Skip the conflicting heads of a two-way name, because they are about to be merged.
-    let in_conflict = currents.iter().filter(|current| !current.lineage.has_state).flat_map(|it| fs.others(it));
+    let in_conflict = currents.iter().filter(|current| !current.lineage.has_state).flat_map(|it| fs.names().others(it));
     let in_conflict = Vec::from_iter(in_conflict.filter(Publication::is_content));
 
     let mut stored = Vec::new();
@@ -195,7 +198,7 @@ async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
         let name = version.name.as_ref().map(|name| composed(name).into_owned());
         let path = match &name {
             Some(name) if paths.contains(name) => {
-                label_from(&format!("{name:.180} ({})", fs.machine_name(&version.publisher)), name)
+                label_from(&format!("{name:.180} ({})", fs.names().machine_name(&version.publisher)), name)
             }
             Some(name) => name.clone(),
             None => format!("{}/{}", version.root, version.label),
@@ -255,7 +258,7 @@ pub(crate) async fn assign_folders(
                 continue;
             }
             FolderFate::Removed(time) if in_place.is_none() => {
-                removed.insert(last.tags.folder, fs.may_have_restored(time));
+                removed.insert(last.tags.folder, fs.names().may_have_restored(time));
                 continue;
             }
             _ => in_place,

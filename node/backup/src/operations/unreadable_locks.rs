@@ -12,7 +12,7 @@ use crate::{
 /// Deletes the lock files that have been unreadable for longer than the stale timeout. restic refuses to work while an
 /// unreadable lock exists.
 pub(crate) fn remove_unreadable_locks(job: &BackupJob, session: &RepositorySession) -> Result<()> {
-    let now = job.fs().running_seconds();
+    let now = job.fs().names().running_seconds();
     let before = job.ledger().unreadable_locks;
     let mut unreadable = BTreeMap::new();
     for (id, _) in session.storage().list(RepositoryPart::Locks)? {

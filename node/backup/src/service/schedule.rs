@@ -46,7 +46,7 @@ pub(super) fn start(backup: Arc<OwnBackup>) {
     let mut polls = interval(POLL_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let tasks = backup.deps.tasks.clone();
-    let arrivals = backup.deps.fs.arrivals();
+    let arrivals = backup.deps.fs.names().arrivals();
     let watcher = backup.clone();
     drop(tasks.task(async move {
         while watcher.ended.run_until_cancelled(arrivals.wait()).await.is_some() {
@@ -152,7 +152,7 @@ impl OwnBackup {
     pub(super) async fn run(self: &Arc<Self>) -> Result<RunOutcome> {
         // Do not run before this machine has joined the network: a backup without the other machines' folders would
         // look complete.
-        let outcome = match self.deps.fs.check_joined().await {
+        let outcome = match self.deps.fs.names().check_joined().await {
             Ok(()) => self.job(update).await,
             Err(why) => Err(why.into()),
         };

@@ -85,7 +85,7 @@ impl NodeStatus<'_> {
         let missing = health.missing as u64;
         StatusReport {
             peer_id: services.network.local().to_string(),
-            label: services.fs.label(&services.network.local()),
+            label: services.fs.names().label(&services.network.local()),
             listen: node.ready().listen,
             network: node.network_name().to_owned(),
             private: node.join_code().is_some(),
@@ -132,7 +132,7 @@ impl NodeStatus<'_> {
                 .into_iter()
                 .map(|folder| sync_line(&services.fs, folder, MAX_SKIPPED))
                 .collect(),
-            unpublished: services.fs.unpublished().into(),
+            unpublished: services.fs.writer().unpublished().into(),
             notices: services.fs.notices().iter().map(NoticeLine::from).chain(node.lock_out_notice()).collect(),
             unreadable_records: services.store.unreadable().list().into_iter().map(Into::into).collect(),
             role: node.role(),
@@ -255,7 +255,7 @@ fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {
     let duplicates = node.copies();
     match () {
         () if node.membership().is_excluded(&node.services().network.local()) => Some(IdentityFault::ShutOut),
-        () if node.services().catalogue.member_list().is_forgotten(&node.fs().local()) => {
+        () if node.services().catalogue.member_list().is_forgotten(&node.fs().names().local()) => {
             Some(IdentityFault::Forgotten)
         }
         () if duplicates.is_stopped() => Some(IdentityFault::Copied),

@@ -72,7 +72,7 @@ impl LoginScope {
 
     /// Returns whether `name` is one of the login's folders, and was removed or replaced by another.
     pub fn has_lost(&self, fs: &Fs, name: &str) -> bool {
-        let is_lost = |grant: &PathAnchor| grant.has_ended() || !grant.is_unbound() && fs.is_in_trash(name);
+        let is_lost = |grant: &PathAnchor| grant.has_ended() || !grant.is_unbound() && fs.names().is_in_trash(name);
         self.grants.iter().any(|grant| grant.has_name(name) && is_lost(grant))
     }
 
@@ -91,7 +91,7 @@ impl LoginScope {
     /// Refuses a reference that could resolve to anything outside the login's scope.
     #[boxed]
     pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {
-        let is_within = self.sees_all() || fs.stays_within(reference, self).await;
+        let is_within = self.sees_all() || fs.names().stays_within(reference, self).await;
         let is_within = is_within && (self.only.is_empty() || fs.is_granted(reference, &self.grants).await);
         let is_seen = is_within && (!self.current_only || fs.shows_only_current(reference).await);
         if is_seen { Ok(()) } else { Err(self.refusal()) }
@@ -102,7 +102,7 @@ impl LoginScope {
     #[boxed]
     pub async fn check_new(&self, fs: &Fs, reference: &str) -> Result<()> {
         let first = reference.split('/').next().unwrap_or_default();
-        if !self.sees(first) && fs.find_version(reference).is_err() {
+        if !self.sees(first) && fs.names().find_version(reference).is_err() {
             return Err(self.refusal());
         }
         self.check(fs, reference).await

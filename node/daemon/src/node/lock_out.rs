@@ -157,7 +157,7 @@ impl LocalNode {
     /// Returns the notice that tells the user about recent lock-outs, if there is one.
     pub(crate) fn lock_out_notice(&self) -> Option<NoticeLine> {
         let state = &self.inner.lock_outs;
-        let here = || self.services().locate.display_name(&self.fs().local());
+        let here = || self.services().locate.display_name(&self.fs().names().local());
         if let Some(why) = &*lock(&state.failure) {
             let here = here();
             let message =
@@ -248,7 +248,8 @@ async fn search_set_aside(node: &LocalNode) -> NextRound {
     }
     let began = tokio::time::Instant::now();
     if let Ok(found) = node.services().catalogue.set_aside_by_exclusion().await {
-        let references = found.iter().map(|save| (save.root.to_string(), node.fs().exact_reference(save))).collect();
+        let references =
+            found.iter().map(|save| (save.root.to_string(), node.fs().names().exact_reference(save))).collect();
         *lock(&node.inner.lock_outs.set_aside) = references;
     }
     let interval = if node.lock_out_notice().is_some() { RETRY_INTERVAL } else { LATE_SEARCH_INTERVAL };

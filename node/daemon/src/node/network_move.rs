@@ -43,10 +43,17 @@ impl LocalNode {
     pub async fn request_move(&self, network: &SavedNetwork, options: MoveOptions) -> Result<MigratedContent> {
         let services = self.services();
         let from = (self.network_id(), services.network.local());
-        self.fs().has_caught_up().await;
+        self.fs().names().has_caught_up().await;
         let mut content = prepare(self.data_dir(), &services.store, from, network, options).await?;
         if network.founded && content.adopted > 0 {
-            content.absent = self.fs().absent_members().iter().map(|peer| self.fs().machine_name(peer)).collect();
+            content.absent = self
+                .fs()
+                .trees()
+                .attendance()
+                .absent_members()
+                .iter()
+                .map(|peer| self.fs().names().machine_name(peer))
+                .collect();
         }
         self.inner.restart.cancel();
         Ok(content)

@@ -47,7 +47,7 @@ impl LocalNode {
         let mut notes = Vec::from_iter(member_list.notes().map(|signed| signed.note().clone()));
         notes.retain(|note| member_list.is_gone(now, &note.machine));
         drop(member_list);
-        notes.retain(|note| note.machine != self.fs().local() && !catalogue.is_excluded(&note.machine));
+        notes.retain(|note| note.machine != self.fs().names().local() && !catalogue.is_excluded(&note.machine));
         notes.sort_by_key(|note| std::cmp::Reverse(note.time));
         notes
     }
@@ -76,7 +76,7 @@ impl LocalNode {
         // the network.
         let is_leaving = |peer: &PeerId| without.contains(peer) && !before.is_excluded(peer);
         if !without.is_empty()
-            && let Err(error) = self.fs().adopt_heads(is_leaving).await
+            && let Err(error) = self.fs().history().adopt_heads(is_leaving).await
         {
             tracing::warn!(%error, "some folders may show an earlier version: a locked-out machine changed them last");
         }

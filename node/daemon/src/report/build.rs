@@ -113,7 +113,7 @@ impl CatalogueLine {
             kind: publication.kind.into(),
             size: publication.size,
             publisher: publication.publisher.to_string(),
-            publisher_label: fs.label(&publication.publisher),
+            publisher_label: fs.names().label(&publication.publisher),
             version: publication.version,
             updated: rfc3339(publication.time_milliseconds),
             pinned: None,
@@ -135,10 +135,10 @@ impl OtherVersion {
     pub fn of(version: &Publication, fs: &Fs) -> Self {
         Self {
             publisher: version.publisher.to_string(),
-            label: fs.label(&version.publisher),
+            label: fs.names().label(&version.publisher),
             version: version.version,
             cid: version.root.to_string(),
-            reference: fs.exact_reference(version),
+            reference: fs.names().exact_reference(version),
         }
     }
 }
@@ -158,7 +158,7 @@ impl Update {
             name: display_name(publication),
             size: publication.size,
             publisher: publication.publisher.to_string(),
-            publisher_label: fs.label(&publication.publisher),
+            publisher_label: fs.names().label(&publication.publisher),
             version: publication.version,
             time: rfc3339(publication.time_milliseconds),
             position: change.position,

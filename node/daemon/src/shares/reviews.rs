@@ -52,7 +52,7 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
     let mut logins = pin!(node.upgrade()?.logins().changes());
     let fs = node.upgrade()?.fs().clone();
     // Subscribe before the first review, so that no change in between is missed.
-    let mut changes = fs.watch(None).await.ok()?;
+    let mut changes = fs.names().watch(None).await.ok()?;
     let mut changed_name: Option<String> = None;
     loop {
         let is_due = |anchor: &PathAnchor| changed_name.as_ref().is_none_or(|name| anchor.has_name(name));
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
                 changed = table.changed() => changed.ok()?,
                 changed = logins.next() => changed?,
             }
-            changes = fs.watch(None).await.ok()?;
+            changes = fs.names().watch(None).await.ok()?;
             changed_name = None;
             continue;
         }

@@ -61,7 +61,7 @@ impl LocalNode {
 
     /// Returns the text that identifies one of this machine's logins in the whole network.
     pub(super) fn creator_mark(&self, login: &str) -> String {
-        format!("{}/{login}", self.fs().local())
+        format!("{}/{login}", self.fs().names().local())
     }
 
     /// Returns the revocation key of the token. It is derived from the login salt, so it also covers the tokens that

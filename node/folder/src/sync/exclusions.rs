@@ -36,7 +36,7 @@ impl SyncDeps {
             let SyncOptions { exclude: patterns, encrypt: encrypts, .. } = options;
             known.insert(path, FolderExclusions { patterns, memory, encrypts, is_stopped: true });
         }
-        for SyncedSource { path, exclude: patterns, is_encrypted: encrypts, .. } in self.fs.synced_sources() {
+        for SyncedSource { path, exclude: patterns, is_encrypted: encrypts, .. } in self.fs.names().synced_sources() {
             let memory = PatternMemoryFile::at(self, &path);
             known.insert(path, FolderExclusions { patterns, memory, encrypts, is_stopped: false });
         }
@@ -70,9 +70,12 @@ impl SyncDeps {
     /// Returns the patterns that the current versions of `name` store, as the options of earlier folders.
     pub(super) async fn options_of_versions(&self, name: &str) -> Result<Vec<SyncOptions>> {
         let mut all = Vec::new();
-        for head in self.fs.named(name).active().map(Timeline::current) {
-            if self.fs.open_version(head.clone()).is_ok() {
-                all.push(SyncOptions { exclude: self.fs.stored_patterns(head).await?, ..SyncOptions::default() });
+        for head in self.fs.names().named(name).active().map(Timeline::current) {
+            if self.fs.names().open_version(head.clone()).is_ok() {
+                all.push(SyncOptions {
+                    exclude: self.fs.names().stored_patterns(head).await?,
+                    ..SyncOptions::default()
+                });
             }
         }
         all.retain(|options| !options.exclude.is_empty());

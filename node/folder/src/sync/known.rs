@@ -191,7 +191,7 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
 /// Updates the name of each stopped folder whose stored folder was renamed with `mv`.
 async fn follow_renames(deps: &SyncDeps) -> Result<()> {
     for (key, mut folder) in STOPPED.list_readable(&deps.store, STOPPED.prefix())? {
-        let shared = deps.fs.writable(&folder.name);
+        let shared = deps.fs.names().writable(&folder.name);
         // A rename that predates the folder's last version applied to an earlier folder with the same name.
         let renamed = shared.timelines().iter().filter(|line| {
             line.current().time_milliseconds >= folder.saved_at
@@ -199,7 +199,7 @@ async fn follow_renames(deps: &SyncDeps) -> Result<()> {
                 && deps.catalogue.rename_of(line).is_some()
         });
         if let Some(line) = renamed.min_by_key(|line| line.current().time_milliseconds)
-            && let Some(current) = deps.fs.renamed_to(line).await
+            && let Some(current) = deps.fs.names().renamed_to(line).await
         {
             // A hashed record under the old name would otherwise apply to the next folder of that name.
             deps.store.remove_record(hashed::key(folder.name.as_bytes())).await?;

@@ -33,7 +33,7 @@ impl LossSigns {
     /// Returns whether a check for losses would be meaningful. While this machine is offline, everything stored on
     /// other machines would appear lost.
     pub(super) fn can_be_checked(&self, deps: &SyncDeps) -> bool {
-        let is_own_loss = deps.fs.is_all_connected() || !self.damaged.is_empty();
+        let is_own_loss = deps.fs.trees().attendance().is_all_connected() || !self.damaged.is_empty();
         deps.locate.reachable() > 0 || (deps.store.takes_copies() && is_own_loss)
     }
 

@@ -314,17 +314,17 @@ impl FolderVerifier {
         }
         let CheckRecord { checked_at, slices: mut done, .. } = self.reported.load().unwrap_or_default();
         // `checked_at` can be in the future, because the running time goes back if the store's index is rebuilt.
-        let mut due = checked_at.min(self.deps.fs.running_seconds()) + interval.as_secs();
+        let mut due = checked_at.min(self.deps.fs.names().running_seconds()) + interval.as_secs();
         loop {
-            let left = Duration::from_secs(due.saturating_sub(self.deps.fs.running_seconds()));
+            let left = Duration::from_secs(due.saturating_sub(self.deps.fs.names().running_seconds()));
             if period > 0 && left.is_zero() {
                 let has_run = self.run_slice(Reading::Slice { number: done % slices, of: slices }).await;
-                due = self.deps.fs.running_seconds()
+                due = self.deps.fs.names().running_seconds()
                     + if has_run { interval } else { interval.min(RETRY_PAUSE) }.as_secs();
                 if has_run {
                     done += 1;
                     let note_slice = |record: &mut CheckRecord| {
-                        record.checked_at = self.deps.fs.running_seconds();
+                        record.checked_at = self.deps.fs.names().running_seconds();
                         record.slices = done;
                     };
                     self.reported.save(note_slice).await;

@@ -197,11 +197,11 @@ impl WorkerView {
     }
 
     pub(super) fn two_way_condition(&self, fs: &Fs) -> FolderCondition {
-        let Some(versions) = fs.two_way_versions(&self.record.name) else {
+        let Some(versions) = fs.writer().two_way_versions(&self.record.name) else {
             return match self.record.version {
                 None => self.condition.clone(),
                 // The name exists but is not two-way, as after a restore from a backup, which creates ordinary names.
-                Some(_) if fs.named(&self.record.name).active().next().is_some() => FolderCondition::BegunAnew,
+                Some(_) if fs.names().named(&self.record.name).active().next().is_some() => FolderCondition::BegunAnew,
                 Some(_) => FolderCondition::Removed,
             };
         };

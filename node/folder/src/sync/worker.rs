@@ -519,7 +519,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let Some(asked) = self.record.copies_to_ask_for(false) else { return Ok(()) };
         let Some(line) = self.deps.timeline_of(&self.record) else { return Ok(()) };
         if self.deps.catalogue.copy_setting(&line).is_some_and(|set| set != asked)
-            && let Err(why) = self.deps.fs.set_copy_count(line.current(), asked).await
+            && let Err(why) = self.deps.fs.writer().set_copy_count(line.current(), asked).await
         {
             // The command reports this error. Clear the request, so that later rounds do not fail too.
             self.record.has_new_copy_count = false;

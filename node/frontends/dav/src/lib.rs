@@ -226,7 +226,7 @@ impl DavCall {
     async fn check_scope(&self, path: &[String]) -> HttpResult<()> {
         let Some(name) = path.first() else { return Ok(()) };
         if !self.scope.sees(name) && matches!(self.request.method.as_str(), "PUT" | "MKCOL" | "MOVE") {
-            self.fs().note_write_outside(name);
+            self.fs().names().note_write_outside(name);
         }
         Ok(self.scope.check_new(self.fs(), name).await?)
     }
@@ -238,7 +238,7 @@ impl DavCall {
         if path.is_empty() || self.request.extensions.get::<OwnerRights>().is_some() {
             return Ok(());
         }
-        self.fs().refresh_name(&path[0]).await;
+        self.fs().writer().refresh_name(&path[0]).await;
         match self.fs().is_closed_to_drive(&path[0]).await {
             Ok(true) => Err(failure(
                 StatusCode::FORBIDDEN,
@@ -278,7 +278,7 @@ impl DavCall {
     /// Returns the entry at `path`, which must not be the root of the drive.
     async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         let (name, inside) = split_name(path)?;
-        match self.fs().view(name).await {
+        match self.fs().writer().view(name).await {
             Err(why) if why.is_unused_name() => Ok(None),
             view => dated_entry(&view?, inside).await,
         }

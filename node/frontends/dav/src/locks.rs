@@ -192,7 +192,7 @@ impl DavCall {
         // Refuse the lock if this machine may not write to the folder, so that programs open the file read-only.
         let (name, inside) = split_name(&self.path)?;
         let mut transaction = self.begin(&self.path).await?;
-        self.fs().claim_for_drive(name).await?;
+        self.fs().writer().claim_for_drive(name).await?;
         let existing = self.lookup(&self.path).await?;
         self.check_validators(existing.as_ref())?;
         let read = existing.as_ref().filter(|found| found.kind == ContentKind::File).map(|file| file.link.cid);
@@ -226,7 +226,7 @@ impl DavCall {
         let is_last = self.locks.live().iter().all(|lock| lock.path.first() != path.first());
         if is_last {
             // The lock is already removed, so `UNLOCK` succeeds even if the drive's writer claim cannot be released.
-            let _still_claimed = self.fs().release_unused_claim(split_name(&self.path)?.0).await;
+            let _still_claimed = self.fs().writer().release_unused_claim(split_name(&self.path)?.0).await;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
     }

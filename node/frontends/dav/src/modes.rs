@@ -25,7 +25,7 @@ impl DavCall {
             return Ok(vacated.filter(|(_, since)| since.elapsed() < SAVE_TIME).map(|(mode, _)| mode));
         }
         let (name, inside) = split_name(path)?;
-        Ok(self.fs().view(name).await?.notable_mode_at(inside).await?)
+        Ok(self.fs().writer().view(name).await?.notable_mode_at(inside).await?)
     }
 
     /// Remembers the mode of the file at the request's path, which is about to be moved.
@@ -40,7 +40,7 @@ impl DavCall {
     pub(super) async fn with_mode_of(&self, to: &[String]) -> HttpResult<Option<StagedFile>> {
         let Some(mode) = self.notable_mode_at(to).await? else { return Ok(None) };
         let (source, from) = split_name(&self.path)?;
-        let view = self.fs().view(source).await?;
+        let view = self.fs().writer().view(source).await?;
         Ok(self.begin(to).await?.with_mode(&view, from, Some(mode)).await?)
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use axum::http::StatusCode;
 use futures::TryStreamExt as _;
-use p2p_node_vfs::{Durability, trees::EditableTree};
+use p2p_node_vfs::{Durability, EditableTree};
 use p2p_protocol::catalogue::ContentKind;
 
 use super::{DavCall, HttpResult, failure, properties::DavResource};
@@ -17,7 +17,7 @@ impl DavCall {
         if with_members {
             // The listing must be complete, because a client that mirrors the drive would delete anything that is
             // missing.
-            let mut versions = self.fs().all_names().await;
+            let mut versions = self.fs().names().all_names().await;
             while let Some(version) = versions.try_next().await? {
                 let is_listed = version.kind != ContentKind::Symlink && self.scope.shows(&version);
                 let Some(name) = version.name.filter(|_| is_listed) else { continue };
@@ -39,13 +39,13 @@ impl DavCall {
         if name.trim() != name {
             return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
         }
-        p2p_node_vfs::Fs::check_drive_name(name)?;
-        Ok(self.fs().valid_name(name)?)
+        p2p_node_vfs::drive::check_top_name(name)?;
+        Ok(self.fs().writer().valid_name(name)?)
     }
 
     pub(super) async fn create_name(&self, name: &str) -> HttpResult<()> {
         let name = self.exact_name(name)?;
-        let created = async { self.fs().begin_new(&name).await?.commit(Durability::Copies).await };
+        let created = async { self.fs().writer().begin_new(&name).await?.commit(Durability::Copies).await };
         match created.await {
             // A concurrent request may have created the name, because clients that upload in parallel create the folder
             // once for each file.
@@ -58,7 +58,7 @@ impl DavCall {
 
     /// Publishes the entry at `path` in `tree` as the new stored name `name`.
     pub(super) async fn copy_to_top(&self, tree: &EditableTree, path: &[String], name: &str) -> HttpResult<()> {
-        let transaction = self.fs().begin_copy(&self.exact_name(name)?, tree, path).await?;
+        let transaction = self.fs().writer().begin_copy(&self.exact_name(name)?, tree, path).await?;
         Ok(transaction.commit(Durability::Copies).await.map(drop)?)
     }
 }

@@ -149,7 +149,7 @@ impl NextcloudState {
 
     async fn serve_files(&self, call: &DavCall) -> HttpResult {
         let method = &call.request.method;
-        if !call.fs().has_caught_up().await {
+        if !call.fs().names().has_caught_up().await {
             return Err(unavailable(
                 "this machine has just started, and is still checking the other machines for changes",
             ));
@@ -216,13 +216,13 @@ impl DavCall {
             Ok(())
         } else if self.scope.has_lost(fs, name) {
             Err(unavailable(format!("{name} was removed or renamed by its owner, and is kept on this device")))
-        } else if let Ok((version, _)) = fs.find_version(name) {
+        } else if let Ok((version, _)) = fs.names().find_version(name) {
             if self.scope.shows(&version) {
                 Ok(())
             } else {
                 Err(unavailable(format!("{name} cannot be read right now")))
             }
-        } else if fs.knows_all_names() || fs.named(name).active().next().is_some() {
+        } else if fs.names().knows_all_names() || fs.names().named(name).active().next().is_some() {
             Ok(())
         } else {
             Err(unavailable(format!("this machine has not received {name} from the other machines yet")))

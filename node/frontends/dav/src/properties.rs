@@ -300,7 +300,7 @@ impl DavCall {
         let mut members = Vec::new();
         if with_members && entry.kind == ContentKind::Directory {
             let (name, inside) = split_name(&self.path)?;
-            let view = self.fs().view(name).await?;
+            let view = self.fs().writer().view(name).await?;
             members = view.list(inside).await?;
             view.date(inside, &mut members, true).await;
             view.note_logs(inside, &mut members).await;
@@ -315,7 +315,7 @@ impl DavCall {
     pub(super) async fn patch_properties(&self) -> HttpResult {
         let (changes, tokens) = (parse_changes(&self.xml_text().await?)?, self.check_if().await?);
         let (name, inside) = split_name(&self.path)?;
-        let mut transaction = self.fs().begin_write(name, Author::Drive).await?;
+        let mut transaction = self.fs().writer().begin_write(name, Author::Drive).await?;
         let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, false, &tokens)?;

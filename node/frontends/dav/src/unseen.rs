@@ -56,7 +56,7 @@ impl DavCall {
     /// Records that the device has downloaded `file`.
     pub(super) async fn note_download(&self, file: &FsEntry) {
         if self.device().is_some()
-            && let Ok(content) = self.fs().content_id(file).await
+            && let Ok(content) = self.fs().names().content_id(file).await
         {
             self.note_seen(&content, DeviceTransfer::Download).await;
         }
@@ -79,7 +79,7 @@ impl DavCall {
         if !has_own_content || is_auxiliary {
             return Ok(false);
         }
-        let replaced = self.fs().content_id(existing).await?;
+        let replaced = self.fs().names().content_id(existing).await?;
         if replaced == *content
             || self.api.node.has_seen(login, &replaced)
             || self.fs().has_conflicted_copy(name, inside, &replaced).await?

@@ -54,7 +54,7 @@ fn is_within(path: &[String], above: &[String]) -> bool {
 impl DavCall {
     /// Begins a write that puts something at `path`.
     pub(super) async fn begin(&self, path: &[String]) -> HttpResult<Transaction> {
-        match self.fs().begin_write(split_name(path)?.0, Author::Drive).await {
+        match self.fs().writer().begin_write(split_name(path)?.0, Author::Drive).await {
             Err(why) if why.is_unused_name() => Err(failure(StatusCode::CONFLICT, why.to_string())),
             begun => Ok(begun?),
         }
@@ -77,7 +77,7 @@ impl DavCall {
         let (name, inside) = split_name(path)?;
         let is_link = |_: &[String], entry: &FsEntry| entry.kind == ContentKind::Symlink;
         let link = match entry.kind {
-            ContentKind::Directory => self.fs().view(name).await?.search(inside, usize::MAX, is_link).await?,
+            ContentKind::Directory => self.fs().writer().view(name).await?.search(inside, usize::MAX, is_link).await?,
             _ => is_link(inside, entry).then(|| inside.to_vec()),
         };
         let Some(link) = link else { return Ok(()) };
@@ -126,7 +126,7 @@ impl DavCall {
         let tokens = self.check_if().await?;
         let mut transaction = self.begin(&self.path).await?;
         let existing = self.check_put(&tokens).await?;
-        if existing.is_none() && !self.fs().view(name).await?.is_directory(above).await? {
+        if existing.is_none() && !self.fs().writer().view(name).await?.is_directory(above).await? {
             return Err(failure(
                 StatusCode::CONFLICT,
                 format!("the folder {} does not exist", self.path[..=above.len()].join("/")),
@@ -135,7 +135,7 @@ impl DavCall {
 
         // Check for space before reading the body, so that a client that waits for `100 Continue` does not upload in
         // vain.
-        self.fs().check_announced(self.number("content-length").unwrap_or(0))?;
+        self.fs().names().check_announced(self.number("content-length").unwrap_or(0))?;
 
         let given_time = self.unix_seconds("x-oc-mtime");
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
@@ -168,7 +168,7 @@ impl DavCall {
         }
 
         let root = file.link.cid;
-        let content = self.fs().view(name).await?.content_of(&file).await?;
+        let content = self.fs().writer().view(name).await?.content_of(file.link).await?;
         let turn = self.turns.take(&self.path).await;
         self.check_if().await?;
         let existing = self.check_put(&tokens).await?;
@@ -245,7 +245,7 @@ impl DavCall {
     pub(super) async fn delete(&self) -> HttpResult {
         let (name, inside) = split_name(&self.path)?;
         let tokens = self.check_if().await?;
-        let mut transaction = self.fs().begin_write(name, Author::Drive).await?;
+        let mut transaction = self.fs().writer().begin_write(name, Author::Drive).await?;
         let Some(entry) = self.entry(&self.path).await? else { return self.answer_absent(None).await };
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, true, &tokens)?;
@@ -261,7 +261,7 @@ impl DavCall {
             return created_or_replaced(true);
         }
         if inside.is_empty() {
-            self.fs().remove(self.fs().published(name).await?.head, false).await?;
+            self.fs().history().remove(self.fs().writer().published(name).await?.head, false).await?;
         } else {
             if self.is_conditional() {
                 expect(&mut transaction, inside, Some(&entry));
@@ -351,7 +351,7 @@ impl DavCall {
             // Some apps upload under a temporary name, and then move the file into place.
             let is_kept = match placed {
                 Some((_, source)) if !self.holds_lock(to, &tokens) => {
-                    let content = self.fs().content_id(source).await?;
+                    let content = self.fs().names().content_id(source).await?;
                     self.keep_unseen(&mut transaction, to, existing, &content).await?
                 }
                 _ => false,
@@ -384,11 +384,15 @@ impl DavCall {
         let (source, from) = split_name(&self.path)?;
         let (target, inside) = split_name(to)?;
         let is_folder = entry.kind == ContentKind::Directory;
-        let departure = if moves { Some(fs.begin_write(source, Author::Drive).await?) } else { None };
-        let view = if is_folder || moves { View::of(fs, fs.published(source).await?) } else { fs.view(source).await? };
+        let departure = if moves { Some(fs.writer().begin_write(source, Author::Drive).await?) } else { None };
+        let view = if is_folder || moves {
+            View::of(fs.names(), fs.writer().published(source).await?)
+        } else {
+            fs.writer().view(source).await?
+        };
         let tree = view.tree().clone();
         if is_folder {
-            entry.link = fs.locate_entry(&tree, from).await?.link;
+            entry.link = fs.trees().locate_entry(&tree, from).await?.link;
             view.check_path_lengths(from, target, inside).await?;
         }
         let published_path = view.published_path(from);
@@ -397,12 +401,12 @@ impl DavCall {
         if moves && from.is_empty() {
             if inside.is_empty() {
                 self.check_overwrite(self.entry(to).await?.is_some())?;
-                fs.rename(&tree, &self.exact_name(target)?).await?;
+                fs.history().rename(&tree, &self.exact_name(target)?).await?;
                 return Ok(false);
             }
-            fs.check_silent_move(&tree)?;
+            fs.history().check_silent_move(&tree)?;
         }
-        let logs = fs.view(source).await?.logs_of(from).await?;
+        let logs = fs.writer().view(source).await?.logs_of(from).await?;
         let is_shallow = is_folder && !moves && self.header("depth") == Some("0");
         let existed = if inside.is_empty() {
             self.check_overwrite(self.entry(to).await?.is_some())?;
@@ -419,7 +423,7 @@ impl DavCall {
             self.place(to, None, |transaction| transaction.mkdir(inside, false)).await?
         } else {
             let link = match published_path {
-                Some(path) => fs.link_with_modes(&tree, &path, entry.link).await?,
+                Some(path) => fs.trees().link_with_modes(&tree, &path, entry.link).await?,
                 None => entry.link,
             };
             let with_mode = self.with_mode_of(to).await?;
@@ -441,9 +445,13 @@ impl DavCall {
         let Some(mut departure) = departure else { return Ok(existed) };
         // Wait until the destination has been published before removing the source, so that the content is always in
         // some version.
-        fs.published(target).await?;
+        fs.writer().published(target).await?;
         departure.remove_copied(from, entry.link.cid, &logs);
-        match if from.is_empty() { fs.remove_moved(&tree).await } else { departure.commit(Durability::Journal).await } {
+        match if from.is_empty() {
+            fs.writer().remove_moved(&tree).await
+        } else {
+            departure.commit(Durability::Journal).await
+        } {
             Err(FsError::Changed(_)) => {
                 Err(failure(StatusCode::CONFLICT, "the source changed in the meantime, so it was only copied"))
             }

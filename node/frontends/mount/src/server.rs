@@ -51,7 +51,7 @@ impl MountServer {
     /// Serves a connection in a task, until it closes or the node stops.
     pub fn accept(&self, connection: RawConnection) {
         let mut shared = lock(&self.drive);
-        let drive = shared.upgrade().unwrap_or_else(|| Arc::new(Drive::new(self.node.fs().clone())));
+        let drive = shared.upgrade().unwrap_or_else(|| Arc::new(Drive::new(self.node.fs())));
         *shared = Arc::downgrade(&drive);
         let node = self.node.clone();
         drop(self.node.tasks().task(async move {

@@ -91,7 +91,7 @@ async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -
     // Ask the peers for a newer version only before writes and when the configuration is read, which every restic
     // command does first. The other files never change.
     if file[0] == CONFIG || !matches!(request.method, Method::GET | Method::HEAD) {
-        call.fs.refresh_name(name).await;
+        call.fs.writer().refresh_name(name).await;
     }
     call.check_access().await?;
     match request.method {
@@ -121,13 +121,13 @@ impl ResticCall<'_> {
     }
 
     async fn create(&self) -> HttpResult {
-        self.fs.refresh_name(self.name).await;
+        self.fs.writer().refresh_name(self.name).await;
         self.check_access().await?;
-        if self.fs.view(self.name).await.is_err_and(|why| why.is_unused_name()) {
+        if self.fs.writer().view(self.name).await.is_err_and(|why| why.is_unused_name()) {
             if self.name.trim() != self.name {
                 return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
             }
-            let mut transaction = self.fs.begin_new(self.name).await.map_err(|why| match why {
+            let mut transaction = self.fs.writer().begin_new(self.name).await.map_err(|why| match why {
                 FsError::BadName { .. } => lasting(why.into()),
                 why => why.into(),
             })?;
@@ -138,9 +138,9 @@ impl ResticCall<'_> {
     }
 
     async fn list(&self, kind: &str) -> HttpResult {
-        self.fs.refresh_name(self.name).await;
+        self.fs.writer().refresh_name(self.name).await;
         self.check_access().await?;
-        let view = self.fs.view(self.name).await?;
+        let view = self.fs.writer().view(self.name).await?;
         let mut entries = entries_of(&view, &[kind.to_owned()]).await?;
         let directories: Vec<_> = entries.extract_if(.., |entry| entry.kind != ContentKind::File).collect();
         for directory in directories.into_iter().filter(|entry| kind == PACKS && entry.kind == ContentKind::Directory) {
@@ -157,7 +157,7 @@ impl ResticCall<'_> {
     }
 
     async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
-        Ok(self.fs.view(self.name).await?.lookup(path).await?)
+        Ok(self.fs.writer().view(self.name).await?.lookup(path).await?)
     }
 
     async fn read(&self, path: &[String]) -> HttpResult {
@@ -179,10 +179,10 @@ impl ResticCall<'_> {
     async fn save(&self, path: &[String]) -> HttpResult<()> {
         if path[0] == LOCKS {
             // Fail if the repository does not exist, so that no lock is created for it.
-            self.fs.view(self.name).await?;
+            self.fs.writer().view(self.name).await?;
             return Ok(self.fs.lock_repository(self.name, &path[1], self.body.bytes(MAX_LOCK_BYTES).await?).await?);
         }
-        let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
+        let mut transaction = self.fs.writer().begin_write(self.name, Author::Restic).await?;
         // Every file except the configuration is named after its SHA-256. Verifying this ensures that saving a file
         // again cannot change it.
         let digest = path.last().filter(|id| *id != CONFIG).map(|id| (&SHA256, id.clone()));
@@ -217,7 +217,7 @@ impl ResticCall<'_> {
         // Deleting a missing file succeeds, so that the request can be repeated. A lock that is stored as a file was
         // written by an earlier release.
         if self.lookup(path).await?.is_some() {
-            let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
+            let mut transaction = self.fs.writer().begin_write(self.name, Author::Restic).await?;
             transaction.remove(path);
             transaction.commit(durability(path)).await?;
         }

@@ -133,7 +133,7 @@ impl TarStreamer {
         }
         let entry = TarEntry::read(found.source.clone(), Some(&found), place).await;
         let link = DirectoryEntry { name, cid: *found.chunk.cid(), tsize: found.total_bytes() };
-        let mut visits = self.fs.walker().entries(vec![WalkTop { entry, link, source: found.source }]);
+        let mut visits = self.fs.names().walker().entries(vec![WalkTop { entry, link, source: found.source }]);
         let mut names = Vec::new();
         while let Some(EntryVisit { depth, name, entry, content }) = visits.try_next().await? {
             names.truncate(depth);

@@ -22,6 +22,6 @@ async fn copy(State(node): State<LocalNode>, sent: SentJson<VersionCopy>) -> Jso
     let VersionCopy { reference, name } = json(sent)?;
     let fs = node.fs();
     let source = fs.view_entry(&reference).await?;
-    let transaction = fs.begin_copy(&fs.valid_name(&name)?, source.view.tree(), &source.path).await?;
+    let transaction = fs.writer().begin_copy(&fs.writer().valid_name(&name)?, source.view.tree(), &source.path).await?;
     Ok(lines([receipt::plain(fs, &transaction.commit(Durability::Copies).await?)]))
 }

@@ -72,7 +72,7 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
     if !scope.sees(name) {
         return None;
     }
-    let shared = fs.named(name);
+    let shared = fs.names().named(name);
     let matches = |version: &&Publication| {
         version.is_content()
             && scope.shows(version)
@@ -81,7 +81,7 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
             && version.root.to_string().ends_with(&query.cid)
     };
     let find = |line: &Timeline| {
-        let snapshot = || fs.snapshots(line).iter().find(matches).cloned();
+        let snapshot = || fs.names().snapshots(line).iter().find(matches).cloned();
         line.versions().iter().find(matches).cloned().or_else(snapshot)
     };
     let candidates = shared.active().filter_map(|line| Some((line, find(line)?)));
@@ -96,9 +96,9 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
     let owner = publishers.find(|publisher| shared.timeline_listed_under(publisher) == Some(line));
     Some(EntryTimeline {
         reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
-        target: fs.edit_reference(name, line.current()),
-        owner: owner.map(|owner| LabelledPeer::new(&owner, fs.label(&owner))),
-        changeable: !scope.read_only && fs.may_change(line.current()),
+        target: fs.names().edit_reference(name, line.current()),
+        owner: owner.map(|owner| LabelledPeer::new(&owner, fs.names().label(&owner))),
+        changeable: !scope.read_only && fs.names().may_change(line.current()),
         heads: [line.current()].into_iter().chain(line.others()).filter(|head| scope.shows(head)).map(head).collect(),
     })
 }

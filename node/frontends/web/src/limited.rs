@@ -101,7 +101,8 @@ pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, mut request:
 /// Returns whether a login may see a catalogue entry. The CID is checked too, because unnamed content is listed under a
 /// label, which may equal one of the login's names.
 pub(crate) fn sees_line(scope: &LoginScope, fs: &Fs, name: &str, cid: &str) -> bool {
-    scope.sees_all() || fs.named(name).versions().any(|version| scope.shows(version) && version.root.to_string() == cid)
+    scope.sees_all()
+        || fs.names().named(name).versions().any(|version| scope.shows(version) && version.root.to_string() == cid)
 }
 
 impl LimitedLogin {
@@ -236,7 +237,7 @@ impl LimitedLogin {
     /// needs this to show a name's size and date.
     async fn current_version(self, HistoryRequest { reference, brief: _ }: HistoryRequest) -> Result<Response> {
         self.check(vec![&reference]).await?;
-        if self.fs().is_path(&reference) {
+        if self.fs().names().is_path(&reference) {
             return Err(self.scope.refusal());
         }
         let seen = self.list(HistoryRequest { reference, brief: true }).try_filter(|line| ready(line.current));

@@ -64,7 +64,7 @@ async fn find_file(node: &LocalNode, scope: &LoginScope, path: &str) -> HttpResu
     let path = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()).map(str::to_owned));
     let (name, inside) = path.split_first().ok_or_else(no_such_file)?;
     scope.check_new(node.fs(), name).await.map_err(|_| no_such_file())?;
-    let view = node.fs().view(name).await?;
+    let view = node.fs().writer().view(name).await?;
     let file = view.lookup(inside).await?.filter(|entry| entry.kind == ContentKind::File).ok_or_else(no_such_file)?;
     Ok((view, file))
 }

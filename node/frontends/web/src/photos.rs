@@ -156,9 +156,9 @@ async fn stored_folders(node: &LocalNode) -> Result<Vec<Publication>, Error> {
     let fs = node.fs();
     let is_wanted = |version: &Publication| {
         let has_key = version.kind == ContentKind::Sealed && version.wrapped_key.is_some();
-        ready((version.kind == ContentKind::Directory || has_key) && fs.may_change(version))
+        ready((version.kind == ContentKind::Directory || has_key) && fs.names().may_change(version))
     };
-    let mut versions: Vec<_> = fs.all_names().await.try_filter(is_wanted).try_collect().await?;
+    let mut versions: Vec<_> = fs.names().all_names().await.try_filter(is_wanted).try_collect().await?;
     versions.sort_by_key(|version| Reverse(version.time_milliseconds));
     Ok(versions)
 }
@@ -221,7 +221,7 @@ impl PhotoLibrary {
         let mut incomplete = versions.len() > MAX_NAMES;
         let mut sources: Vec<PhotoSource> = Vec::new();
         for version in versions.into_iter().take(MAX_NAMES) {
-            let reference = self.node.fs().short_reference(&version);
+            let reference = self.node.fs().names().short_reference(&version);
             sources.push(PhotoSource { version, reference, albums: Vec::new() });
         }
         // Deduplicate, because several machines may have added the same content.

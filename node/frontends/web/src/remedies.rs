@@ -90,7 +90,7 @@ fn steps(remedy: &Remedy, node: &LocalNode, credential: Credential) -> Result<Ve
     for act in &remedy.acts {
         let Act::Run(command) = act else { continue };
         match &command.on {
-            RunOn::Machine(machine) if machine.peer_id != node.fs().local().to_string() => {
+            RunOn::Machine(machine) if machine.peer_id != node.fs().names().local().to_string() => {
                 return Err(instead(AdviceWay::OtherMachine { machine: machine.label.clone() }));
             }
             RunOn::Described(machine) => return Err(instead(AdviceWay::OtherMachine { machine: (*machine).into() })),

@@ -139,7 +139,7 @@ impl ShareServer {
 
     async fn file(&self, request: &Parts, secret: &str, found: &ViewedEntry, downloads: bool) -> HttpResult {
         let file = &found.entry;
-        let whole = found.whole_file().await?;
+        let whole = self.api.node.fs().whole_entry(found).await?;
         // The entity tag must not reveal the CID, with which a gateway would still serve the file after the link has
         // expired.
         let tag = format!("\"{:.32}\"", blake3::hash(format!("{secret}{}", whole.tag()).as_bytes()).to_hex().as_str());

@@ -212,7 +212,7 @@ impl ZipWalk {
         for top in selected {
             tops.push(top.walk_top(ZippedEntry::new(top.clone(), purpose).await));
         }
-        Self { visits: fs.walker().entries(tops), folders: vec![Default::default()], entries: 0 }
+        Self { visits: fs.names().walker().entries(tops), folders: vec![Default::default()], entries: 0 }
     }
 
     /// Returns the next entry with its path, and the content if it is a file.

@@ -16,10 +16,13 @@ use p2p_protocol::{Cid, reconcile::Fingerprint};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+pub use self::top::check_top_name;
+use super::Features;
+pub use crate::names::file::{FilePatch, FileToken, LEAF_BYTES, MAX_FILE_BYTES};
 use crate::{
-    Fs, Result,
+    Result,
     names::{
-        file::{FilePatch, FileToken, RecentNodes, StoredFile},
+        file::{RecentNodes, StoredFile},
         view::ViewedEntry,
     },
     trees::TreePath,
@@ -31,7 +34,7 @@ pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The POSIX-style view of a node's names. It holds no state other than caches.
 #[derive(Debug)]
 pub struct Drive {
-    fs: Fs,
+    features: Features,
     /// The modification time reported for the root directory.
     started: FileTime,
     /// Recently read files. They are kept open because each tracks how fast its peers have been.
@@ -124,9 +127,9 @@ pub struct FileDraft {
 
 impl Drive {
     /// Creates a drive with empty caches.
-    pub fn new(fs: Fs) -> Self {
+    pub fn new(features: &Features) -> Self {
         Self {
-            fs,
+            features: features.clone(),
             started: file_time_now(),
             files: RecentValues::default(),
             nodes: Arc::default(),
@@ -139,7 +142,7 @@ impl Drive {
         if let Some(file) = self.files.get(token) {
             return Ok(file);
         }
-        let file = StoredFile::open(&self.fs, token.clone(), self.nodes.clone())?;
+        let file = StoredFile::open(self.features.names(), token.clone(), self.nodes.clone())?;
         Ok(self.files.insert(token.clone(), Arc::new(file)))
     }
 }

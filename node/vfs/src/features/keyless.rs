@@ -16,13 +16,12 @@ use p2p_protocol::{
     catalogue::{ContentKind, Publication},
 };
 
+use super::Features;
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    writer::{
-        commit::{CopyWait, Receipt},
-        transaction::ChunkStaging,
-    },
+    trees::CopyWait,
+    writer::{commit::Receipt, transaction::ChunkStaging},
 };
 
 /// How many chunks are listed in one step.
@@ -43,7 +42,7 @@ pub struct KeylessCar {
     pub bytes: BoxStream<'static, Result<Bytes>>,
 }
 
-impl Fs {
+impl Features {
     /// Returns the copy of a keyless `version`.
     ///
     /// # Errors
@@ -82,7 +81,8 @@ impl Fs {
     /// Fails if the store is not writable.
     #[boxed]
     pub async fn stage_keyless(&self, replicas: u8) -> Result<ChunkStaging> {
-        ChunkStaging::begin(self, self.new_nodes("", replicas, None), CopyWait::default(), replicas).await
+        ChunkStaging::begin(self.writer(), self.trees().new_nodes("", replicas, None), CopyWait::default(), replicas)
+            .await
     }
 
     /// Publishes a keyless `version` again, whose chunks have just been [staged](Self::stage_keyless).
@@ -92,6 +92,6 @@ impl Fs {
     #[boxed]
     pub async fn publish_keyless(&self, version: &Publication) -> Result<Publication> {
         let published = self.deps.catalogue.publish(PublicationDraft::repeating(version, 0)).await?;
-        Ok(self.confirm(Receipt::of(published), CopyWait::default()).await.publication)
+        Ok(self.writer().confirm(Receipt::of(published), CopyWait::default()).await.publication)
     }
 }

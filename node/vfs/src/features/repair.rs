@@ -14,12 +14,12 @@ use p2p_protocol::{
     dag::{DagNode, DirectoryEntry, decode},
 };
 
-use super::search::index::entries_of;
+use super::{Features, search::index::entries_of};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    trees::{DraftNodes, TreePath},
-    writer::{commit::CopyWait, transaction::ChunkStaging},
+    trees::{CopyWait, DraftNodes, TreePath},
+    writer::transaction::ChunkStaging,
 };
 
 /// Number of chunks looked up per request.
@@ -117,7 +117,7 @@ impl SoughtChunk {
     }
 }
 
-impl Fs {
+impl Features {
     /// Returns whether the connected machines report that they hold every chunk of `version`. Fails if the store fails.
     #[boxed]
     pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
@@ -128,16 +128,17 @@ impl Fs {
     /// key.
     #[boxed]
     pub async fn stage_for(&self, version: Publication) -> Result<ChunkStaging> {
-        let tree = self.open_content(version)?;
-        ChunkStaging::begin(self, self.nodes(&tree), CopyWait::default(), tree.head.replicas).await
+        let tree = self.names().open_content(version)?;
+        ChunkStaging::begin(self.writer(), self.trees().nodes(&tree), CopyWait::default(), tree.head.replicas).await
     }
 
     /// Looks for every chunk of a version, and reads this machine's copies. Chunks that are found only in a cache are
     /// submitted to `staging`.
     #[boxed]
     pub async fn find_gaps(&self, version: Publication, staging: &ChunkStaging) -> Result<VersionGaps> {
-        let tree = self.open_content(version)?;
-        let search = GapSearch { fs: self, nodes: self.nodes(&tree), replicas: tree.head.replicas, staging };
+        let tree = self.names().open_content(version)?;
+        let search =
+            GapSearch { features: self, nodes: self.trees().nodes(&tree), replicas: tree.head.replicas, staging };
         let mut gaps = VersionGaps { content: search.below(tree.root(), tree.head.size).await?, ..Default::default() };
         if let Some(root) = tree.head.lineage.attributes {
             gaps.second = search.below(root, 0).await?;
@@ -149,16 +150,17 @@ impl Fs {
     #[boxed]
     pub async fn repair_manifest(&self, version: &Publication) -> Result<()> {
         let Some((form, _)) = version.listing.manifest() else { return Ok(()) };
-        let tree = self.open_content(version.clone())?;
-        let job = self.begin_job(CopyWait::default().replication(version.replicas)).await?;
-        self.store_manifest(&tree, form, &job).await?;
+        let tree = self.names().open_content(version.clone())?;
+        let job = self.trees().begin_job(CopyWait::default().replication(version.replicas)).await?;
+        self.writer().lend_reserve(&tree.name, &job).await;
+        self.trees().store_manifest(&tree, form, &job).await?;
         job.finish().await?;
         Ok(())
     }
 }
 
 struct GapSearch<'a> {
-    fs: &'a Fs,
+    features: &'a Features,
     nodes: DraftNodes<FetchJob>,
     replicas: u8,
     staging: &'a ChunkStaging,
@@ -171,7 +173,7 @@ impl GapSearch<'_> {
         while !waiting.is_empty() {
             let batch = waiting.split_off(waiting.len().saturating_sub(BATCH));
             let hashes = Vec::from_iter(batch.iter().map(|sought| sought.cid.hash));
-            let held = self.fs.deps.inspect.are_held(&hashes, self.replicas).await?;
+            let held = self.features.deps.inspect.are_held(&hashes, self.replicas).await?;
             let mut unread = Vec::from_iter(batch.into_iter().zip(held));
             unread.retain(|(sought, is_held)| !is_held || sought.cid.codec != Codec::Raw);
             let read =

@@ -4,7 +4,6 @@
 //! 40 bytes per chunk and machine, so a [`ReplicaCount`] caches its counts, and reads only the changed part of a new
 //! version.
 
-mod listed;
 mod readable;
 
 use std::{
@@ -15,23 +14,19 @@ use std::{
 
 use futures::TryStreamExt as _;
 use p2p_node_cluster::{
-    copies::{
-        copy_check::MAX_PUBLICATIONS,
-        fetch::{FetchJob, FetchPurpose},
-        holders::HolderFinder,
-    },
+    copies::{copy_check::MAX_PUBLICATIONS, holders::HolderFinder},
     names::catalogue::owner_name,
 };
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    ChunkRef, Cid, PeerId,
+    Cid, PeerId,
     catalogue::{EntrySubject, Publication, Timeline},
     manifest::ManifestRef,
 };
 use tokio::time::Instant;
 
-pub(crate) use self::listed::{ListedChunks, list_versions};
-use crate::{Fs, Result};
+use super::Features;
+use crate::{Result, names::listed_chunks::ListedChunks};
 
 /// How long a count stays valid, per chunk. The lifetime doubles each time a recount gives the same result, which
 /// reduces the traffic to about 1 KB/s per machine.
@@ -132,23 +127,28 @@ impl ReplicaCount {
     /// # Errors
     /// Fails if the catalogue cannot be read.
     #[boxed]
-    pub async fn take(&mut self, fs: &Fs, finder: &HolderFinder, max_wanted: u8) -> Result<ReplicaCountOutcome> {
+    pub async fn take(
+        &mut self,
+        features: &Features,
+        finder: &HolderFinder,
+        max_wanted: u8,
+    ) -> Result<ReplicaCountOutcome> {
         let mut outcome = ReplicaCountOutcome::default();
         let mut taken = 0;
         let takes = |version: &Publication| {
-            let is_taken = taken < MAX_PUBLICATIONS && fs.may_change(version);
+            let is_taken = taken < MAX_PUBLICATIONS && features.names().may_change(version);
             taken += usize::from(is_taken);
             outcome.is_partial |= !is_taken;
             is_taken
         };
-        let names = fs.live_names(takes).await?;
+        let names = features.live_names(takes).await?;
         let mut before = std::mem::take(&mut self.counts);
         for live in names {
             let wanted = live.versions().map(|version| version.replicas).min().unwrap_or_default();
             if wanted > max_wanted {
                 continue;
             }
-            let count = self.count(fs, finder, &live, before.remove(&live.subject)).await;
+            let count = self.count(features, finder, &live, before.remove(&live.subject)).await;
             if count.health != NameHealth::Whole {
                 let reference = match &live.subject {
                     EntrySubject::Name(name) => name.clone(),
@@ -170,7 +170,13 @@ impl ReplicaCount {
         Ok(outcome)
     }
 
-    async fn count(&self, fs: &Fs, finder: &HolderFinder, live: &LiveName, last: Option<NameCount>) -> NameCount {
+    async fn count(
+        &self,
+        features: &Features,
+        finder: &HolderFinder,
+        live: &LiveName,
+        last: Option<NameCount>,
+    ) -> NameCount {
         let all: HashSet<_> = live.versions().map(count_key).collect();
         let chunks = live.versions().map(|version| version.chunks).max().unwrap_or_default();
         let lifetime = LIFETIME_PER_CHUNK * u32::try_from(chunks).unwrap_or(u32::MAX);
@@ -200,14 +206,14 @@ impl ReplicaCount {
             if !count.counted.insert(count_key(version)) {
                 continue;
             }
-            let job = fs.listing_job(version);
+            let job = features.names().listing_job(version);
             let vouching = base.filter(|(_, copies)| *copies >= version.replicas);
             let mut listed = ListedChunks::new(version, vouching.map(|(manifest, _)| manifest), &job);
-            let health = self.count_version(fs, finder, &mut listed, version.replicas).await;
+            let health = self.count_version(features, finder, &mut listed, version.replicas).await;
             if health == NameHealth::Unreadable {
                 count.health = if index < live.heads.len() { health } else { NameHealth::HistoryUnreadable };
                 if count.health == health {
-                    count.last_readable = fs.last_readable_before(version, finder).await;
+                    count.last_readable = features.last_readable_before(version, finder).await;
                 }
                 break;
             }
@@ -222,7 +228,7 @@ impl ReplicaCount {
 
     async fn count_version(
         &self,
-        fs: &Fs,
+        features: &Features,
         finder: &HolderFinder,
         listed: &mut ListedChunks<'_>,
         wanted: u8,
@@ -231,7 +237,7 @@ impl ReplicaCount {
         let possible = self.keepers.len().min(wanted.into());
         let mut health = NameHealth::Whole;
         while let Some(chunks) = listed.next().await {
-            for holders in fs.holders_of(finder, &chunks, wanted).await {
+            for holders in features.names().holders_of(finder, &chunks, wanted).await {
                 if holders.is_empty() {
                     return NameHealth::Unreadable;
                 }
@@ -244,7 +250,7 @@ impl ReplicaCount {
     }
 }
 
-impl Fs {
+impl Features {
     /// Groups by name the live publications that `takes` accepts, and sorts the groups by name.
     pub(crate) async fn live_names(&self, mut takes: impl FnMut(&Publication) -> bool) -> Result<Vec<LiveName>> {
         let mut groups = HashMap::<_, Vec<_>>::new();
@@ -273,47 +279,5 @@ impl Fs {
         }
         names.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(names)
-    }
-
-    pub(crate) fn listing_job(&self, version: &Publication) -> FetchJob {
-        let fetch = self.deps.fetch.for_purpose(FetchPurpose::Background);
-        fetch.begin(version.root, vec![version.publisher], version.replicas)
-    }
-
-    /// Returns the holders of each chunk, this machine included.
-    pub(crate) async fn holders_of(&self, finder: &HolderFinder, chunks: &[ChunkRef], wanted: u8) -> Vec<Vec<PeerId>> {
-        let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
-        let mut found = finder.find(&hashes, wanted).await;
-        for (holders, is_here) in found.iter_mut().zip(self.held_here(chunks.to_vec()).await) {
-            if is_here {
-                holders.push(self.local());
-            }
-        }
-        found
-    }
-
-    /// Returns whether this machine holds each chunk. If the lookup fails, all count as absent.
-    async fn held_here(&self, chunks: Vec<ChunkRef>) -> Vec<bool> {
-        let count = chunks.len();
-        self.try_held_here(chunks).await.unwrap_or_else(|_| vec![false; count])
-    }
-
-    pub(crate) async fn try_held_here(&self, chunks: Vec<ChunkRef>) -> Result<Vec<bool>> {
-        let references = self.deps.references.clone();
-        let look_up = move || chunks.iter().map(|chunk| references.holds(chunk)).collect::<Result<_, _>>();
-        Ok(self.deps.blocking.run(look_up).await??)
-    }
-
-    /// Returns whether this machine has all of a version.
-    #[boxed]
-    pub async fn holds_all(&self, version: &Publication) -> bool {
-        let job = self.listing_job(version);
-        let mut listed = ListedChunks::new(version, None, &job);
-        while let Some(chunks) = listed.next().await {
-            if self.held_here(chunks).await.contains(&false) {
-                return false;
-            }
-        }
-        !listed.is_unreadable
     }
 }

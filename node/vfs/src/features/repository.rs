@@ -11,8 +11,9 @@ use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{ContentKind, Publication, WriterKind};
 use serde::{Deserialize, Serialize};
 
+use super::Features;
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::view::{FsEntry, View},
     records::KeyedByName as _,
@@ -68,7 +69,7 @@ async fn has_repository_layout(view: &View) -> Result<bool> {
     Ok(!keys.is_empty() && keys.iter().all(is_key) && view.list(&[]).await?.iter().all(belongs))
 }
 
-impl Fs {
+impl Features {
     /// Returns whether the restic password gives access to a name. It does if the name is a repository, or if no
     /// version of it contains more than restic's empty folders.
     ///
@@ -76,15 +77,15 @@ impl Fs {
     /// Fails if the name is unknown, or cannot be read.
     #[boxed]
     pub async fn is_open_to_restic(&self, name: &str) -> Result<bool> {
-        let view = self.view(name).await?;
+        let view = self.writer().view(name).await?;
         let head = &view.tree().head;
-        if self.own_writer(name).await.or(head.writer_kind()) == Some(WriterKind::Restic)
+        if self.writer().own_writer(name).await.or(head.writer_kind()) == Some(WriterKind::Restic)
             || has_repository_layout(&view).await?
         {
             return Ok(true);
         }
-        let shared = self.named(&view.tree().name);
-        let mut versions = shared.active().flat_map(|line| [line.versions(), &self.snapshots(line)].concat());
+        let shared = self.names().named(&view.tree().name);
+        let mut versions = shared.active().flat_map(|line| [line.versions(), &self.names().snapshots(line)].concat());
         if versions.any(|version| version.is_content() && version.root != head.root) || !view.is_directory(&[]).await? {
             return Ok(false);
         }
@@ -103,10 +104,10 @@ impl Fs {
     /// Fails if the name is unknown, or cannot be read.
     #[boxed]
     pub async fn is_closed_to_drive(&self, name: &str) -> Result<bool> {
-        let view = self.view(name).await?;
+        let view = self.writer().view(name).await?;
         let head = &view.tree().head;
-        let last_writer = self.own_writer(name).await.or(head.writer_kind()).or_else(|| {
-            let shared = self.named(&view.tree().name);
+        let last_writer = self.writer().own_writer(name).await.or(head.writer_kind()).or_else(|| {
+            let shared = self.names().named(&view.tree().name);
             shared.timeline_of(head)?.versions().iter().find_map(|version| version.writer_kind())
         });
         match last_writer {
@@ -122,8 +123,8 @@ impl Fs {
         if version.writer_kind() != Some(WriterKind::Restic) {
             return false;
         }
-        let Ok(tree) = self.open_version(version.clone()) else { return false };
-        matches!(View::of(self, tree).lookup(&[BACKUP_MARK.to_owned()]).await, Ok(Some(_)))
+        let Ok(tree) = self.names().open_version(version.clone()) else { return false };
+        matches!(View::of(self.names(), tree).lookup(&[BACKUP_MARK.to_owned()]).await, Ok(Some(_)))
     }
 
     /// Returns the id and content of each lock of a repository. Fails if the store fails.

@@ -20,7 +20,8 @@ use p2p_protocol::{
 use tokio::sync::Semaphore;
 
 use self::{index::NameIndex, walk::search_tree};
-use crate::{Fs, Result};
+use super::Features;
+use crate::Result;
 
 /// Memory limit of the directory index: about two million file names of typical length. Directories that do not fit are
 /// read again for each search.
@@ -51,7 +52,7 @@ impl Default for SearchService {
     }
 }
 
-impl Fs {
+impl Features {
     /// Returns up to `limit` entries below `folder`, which is at the path `top`, that [match](is_match) the words of
     /// `text`. Cancel-safe.
     #[boxed]
@@ -74,9 +75,9 @@ impl Fs {
         limit: usize,
         only: Option<&dyn NameFilter>,
     ) -> Result<Vec<(Publication, TreeMatches)>> {
-        self.check_first_names().await?;
+        self.names().check_first_names().await?;
         self.deps.catalogue.wait_for_first_catalogue_sync().await;
-        self.prepare_listing().await;
+        self.writer().prepare_listing().await;
         let SearchService { index, searches } = &self.shared.search;
         let _permit = searches.acquire().await;
         let (search, text) = (index.begin_search(), &fold(text));
@@ -114,7 +115,7 @@ impl Fs {
         let top = if shown_name(version) == root.to_string() { "" } else { shown_name(version) };
         let index = &self.shared.search.index;
         let source = self.deps.fetch.begin(root, vec![version.publisher], version.replicas);
-        let mut matches = match version.wrapped_key.and_then(|key| self.unwrap_key(&key)) {
+        let mut matches = match version.wrapped_key.and_then(|key| self.trees().unwrap_key(&key)) {
             Some(key) => {
                 let source = source.with_key(key.key, self.deps.blocking.clone());
                 search_tree(index, &source, Cid { codec: key.codec, ..root }, top, text, limit).await

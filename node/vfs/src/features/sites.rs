@@ -10,8 +10,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::replica_count::ListedChunks;
-use crate::Fs;
+use super::Features;
+use crate::names::listed_chunks::ListedChunks;
 
 /// Bounds of the pause between two queries. The longest pause grows by `PAUSE_PER_CHUNK` for each awaited chunk, so
 /// that the queries take a negligible share of the line.
@@ -42,7 +42,7 @@ pub enum SiteShortfall {
     Unconfirmed,
 }
 
-impl Fs {
+impl Features {
     /// Waits until storing machines at two sites have the publication of `version` and each of its chunks, including
     /// those of earlier versions. The other site fetches them itself. Cancel-safe.
     ///
@@ -61,7 +61,7 @@ impl Fs {
             return Err(SiteShortfall::OneSite);
         }
         progress.send_replace(JobProgress { total_bytes: Some(version.size), ..JobProgress::default() });
-        let job = self.listing_job(version);
+        let job = self.names().listing_job(version);
         let mut listed = ListedChunks::new(version, None, &job);
         while let Some(chunks) = listed.next().await {
             self.wait_until_spread(chunks, version.replicas, progress).await?;
@@ -79,7 +79,7 @@ impl Fs {
             let answer = self.deps.catalogue_sync.confirm(version, peers.clone(), 1).await;
             // A version that was superseded meanwhile counts as confirmed, without any witness.
             let is_superseded = answer.copies > 0 && answer.witnesses.is_empty();
-            let is_there = peers.iter().any(|peer| *peer == self.local() || answer.witnesses.contains(peer));
+            let is_there = peers.iter().any(|peer| *peer == self.names().local() || answer.witnesses.contains(peer));
             confirmed += usize::from(is_there || is_superseded);
             if confirmed == 2 {
                 return Ok(());
@@ -101,7 +101,7 @@ impl Fs {
         loop {
             // A new finder asks again the peers that did not answer before.
             let finder = HolderFinder::new(self.deps.transfer.clone(), locate.clone());
-            let found = self.holders_of(&finder, &chunks, wanted).await;
+            let found = self.names().holders_of(&finder, &chunks, wanted).await;
             let keepers = self.keepers();
             let spans_sites = |peers: &[PeerId]| {
                 let locations = peers.iter().filter(|peer| keepers.contains(peer)).map(|peer| locate.location(peer));
@@ -135,6 +135,10 @@ impl Fs {
 
     /// Returns the connected machines whose copies count, which may include this one.
     fn keepers(&self) -> Vec<PeerId> {
-        self.connected_witnesses().into_iter().chain(self.counts_own_copy().then(|| self.local())).collect()
+        self.writer()
+            .connected_witnesses()
+            .into_iter()
+            .chain(self.writer().counts_own_copy().then(|| self.names().local()))
+            .collect()
     }
 }

@@ -27,15 +27,13 @@ use p2p_protocol::{
 };
 
 pub use self::place::{UploadClash, UploadOutcome, UploadPlace};
+use super::Features;
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::{claim::Author, login::SpaceClaim},
-    trees::{DraftNodes, TreePath, join_path},
-    writer::{
-        commit::CopyWait,
-        transaction::{TreeParent, TreeRequest},
-    },
+    trees::{CopyWait, DraftNodes, TreePath, join_path},
+    writer::transaction::{TreeParent, TreeRequest},
 };
 
 /// Where an upload goes.
@@ -100,7 +98,7 @@ pub struct UploadStage {
     space: SpaceClaim,
 }
 
-impl Fs {
+impl Features {
     /// Begins the upload of a file or folder to `path` below `target`, with the key and number of copies that the
     /// target requires.
     ///
@@ -110,11 +108,12 @@ impl Fs {
     pub async fn begin_upload(&self, target: &UploadTarget, path: TreePath) -> Result<UploadStage> {
         check_path(&path)?;
         // Refuse a protected path now, or the commit would refuse the whole batch with it.
-        self.check_limited_path(&path)?;
-        let whole =
-            |name, parent| self.begin_tree(TreeRequest { name, parent, ..TreeRequest::default() }, Author::Command);
+        self.writer().check_limited_path(&path)?;
+        let whole = |name, parent| {
+            self.writer().begin_tree(TreeRequest { name, parent, ..TreeRequest::default() }, Author::Command)
+        };
         let transaction = match (target, &path[..]) {
-            (UploadTarget::Folder(folder), [_, ..]) => self.begin(self.upload_folder(folder).await?.0)?,
+            (UploadTarget::Folder(folder), [_, ..]) => self.writer().begin(self.upload_folder(folder).await?.0)?,
             (UploadTarget::Unnamed, [_]) => whole(None, TreeParent::Recalled).await?,
             (UploadTarget::Name(name), [_]) => whole(Some(name.clone()), TreeParent::Recalled).await?,
             (UploadTarget::Top, [file_name]) => {
@@ -131,8 +130,8 @@ impl Fs {
         };
         Ok(UploadStage {
             cuts,
-            nodes: self.new_nodes(&path.join("/"), replicas, transaction.key()),
-            job: self.begin_job(CopyWait::default().replication(replicas)).await?,
+            nodes: self.trees().new_nodes(&path.join("/"), replicas, transaction.key()),
+            job: self.trees().begin_job(CopyWait::default().replication(replicas)).await?,
             path,
             replicas,
             preserves: transaction.preserves(),
@@ -143,7 +142,7 @@ impl Fs {
             distinct: HashSet::new(),
             chunks_new: 0,
             size: 0,
-            space: self.claim_space(),
+            space: self.names().claim_space(),
         })
     }
 }

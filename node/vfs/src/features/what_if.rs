@@ -16,8 +16,8 @@ use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestR
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch::Sender;
 
-use super::replica_count::{LiveName, list_versions};
-use crate::{Fs, Result, history::short_id};
+use super::{Features, replica_count::LiveName};
+use crate::{Result, history::short_id, names::listed_chunks::list_versions};
 
 /// Maximum number of paths listed in a forecast. The counts still include all lost files.
 const MAX_PATHS: usize = 1000;
@@ -49,7 +49,7 @@ pub struct LossForecast {
 
 /// Asks the surviving machines which chunks they have. Uses 16 bytes of memory per chunk that is lost or copied.
 struct SurvivorCount {
-    fs: Fs,
+    features: Features,
     dead: BTreeSet<PeerId>,
     full: BTreeSet<PeerId>,
     finder: HolderFinder,
@@ -76,12 +76,13 @@ impl SurvivorCount {
     /// Adds the files of `version` that need a lost chunk. The version counts as one file if they cannot be listed,
     /// for example because only the content's owner has the key.
     async fn add_files(&mut self, version: &Publication, fate: VersionFate) {
-        let top = if version.name.is_some() { self.fs.short_reference(version) } else { version.label.clone() };
+        let top =
+            if version.name.is_some() { self.features.names().short_reference(version) } else { version.label.clone() };
         let listing = async {
-            let reference = (fate != VersionFate::Unlisted).then(|| self.fs.exact_reference(version))?;
-            let root = self.fs.deps.inspect.resolve(&reference).await.ok()?;
+            let reference = (fate != VersionFate::Unlisted).then(|| self.features.names().exact_reference(version))?;
+            let root = self.features.deps.inspect.resolve(&reference).await.ok()?;
             let lost = lock(&self.found).lost.clone();
-            find_lost_files(self.fs.walker(), &root, version.chunks, lost, &reference).await.ok()
+            find_lost_files(self.features.names().walker(), &root, version.chunks, lost, &reference).await.ok()
         };
         let lost = listing.await.unwrap_or(LostFiles { count: 1, bytes: version.size, paths: vec![String::new()] });
         let forecast = &mut self.forecast;
@@ -103,7 +104,7 @@ impl SurvivorCount {
                 continue;
             }
             is_lost = true;
-            self.forecast.lost.push(self.fs.short_reference(head));
+            self.forecast.lost.push(self.features.names().short_reference(head));
             self.add_files(head, fate).await;
         }
         let loses_history = self.fate(&Vec::from_iter(&live.earlier), &mut base).await != VersionFate::Survives;
@@ -115,14 +116,14 @@ impl SurvivorCount {
     /// Adds the pins of content that is no longer even in the trash. Repair keeps no copies of such content.
     async fn add_pins(&mut self) -> Result<()> {
         let endangered = self.forecast.endangered.len();
-        for pin in load_pins(&self.fs.deps.store)? {
+        for pin in load_pins(&self.features.deps.store)? {
             let pinned = pin.pinned();
             let is_lost = match pin.name() {
                 Some(_) => {
-                    self.fs.deps.catalogue.shared(&pinned.subject()).follow(pinned).is_none_or(|now| now.removed)
+                    self.features.deps.catalogue.shared(&pinned.subject()).follow(pinned).is_none_or(|now| now.removed)
                 }
                 None => {
-                    self.fs.version_with_root(&pinned.root).is_none()
+                    self.features.names().version_with_root(&pinned.root).is_none()
                         && self.fate(&[pinned], &mut None).await != VersionFate::Survives
                 }
             };
@@ -147,7 +148,8 @@ impl SurvivorCount {
                 lock(losing_versions).insert(at);
             }
         };
-        let are_listed = list_versions(versions, base, |version| count.fs.listing_job(version), visit).await;
+        let are_listed =
+            list_versions(versions, base, |version| count.features.names().listing_job(version), visit).await;
         let losing = std::mem::take(&mut *lock(&losing));
         self.forecast.endangered.extend(losing.iter().map(|at| versions[*at].clone()));
         if are_listed.contains(&false) {
@@ -162,7 +164,9 @@ impl SurvivorCount {
     /// Returns whether each of the `chunks` has a surviving holder.
     async fn survive(&self, chunks: &[ChunkRef], replicas: u8) -> bool {
         let mut all_survive = true;
-        for (chunk, mut holders) in chunks.iter().zip(self.fs.holders_of(&self.finder, chunks, replicas).await) {
+        for (chunk, mut holders) in
+            chunks.iter().zip(self.features.names().holders_of(&self.finder, chunks, replicas).await)
+        {
             holders.retain(|holder| !self.dead.contains(holder));
             if holders.is_empty() {
                 lock(&self.found).lost.insert(&chunk.cid.hash);
@@ -179,7 +183,7 @@ impl SurvivorCount {
     fn count_repair(&self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
         let bytes = u64::from(chunk.length);
         // As in repair, the new replica set is the nearest machines that have the chunk or free space for it.
-        let locate = &self.fs.deps.locate;
+        let locate = &self.features.deps.locate;
         let mut heirs = locate.candidates_cached(&chunk.key(), usize::from(replicas) + self.dead.len());
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
         heirs = locate.holders_among(heirs, replicas);
@@ -193,7 +197,7 @@ impl SurvivorCount {
     }
 }
 
-impl Fs {
+impl Features {
     /// Returns what would be lost or copied if the `dead` machines failed now. Cancel-safe.
     ///
     /// # Errors
@@ -206,9 +210,9 @@ impl Fs {
         progress: &Sender<JobProgress>,
     ) -> Result<LossForecast> {
         self.deps.inspect.wait_for_catalogue().await;
-        let may_lack_names = self.first_catalogue_sync().await != FirstCatalogueSync::Finished;
+        let may_lack_names = self.names().first_catalogue_sync().await != FirstCatalogueSync::Finished;
         let mut replica_count = SurvivorCount {
-            fs: self.clone(),
+            features: self.clone(),
             dead: dead.clone(),
             full: self.deps.locate.full().into_iter().collect(),
             finder: finder.without(dead.clone()),
@@ -220,20 +224,20 @@ impl Fs {
             }),
             forecast: LossForecast::default(),
         };
-        self.prepare_listing().await;
+        self.writer().prepare_listing().await;
         let mut names = self.live_names(|_| true).await?;
         // A chunk counts once, for the name that wants the most copies of it.
         names.sort_by_cached_key(|live| std::cmp::Reverse(live.versions().map(|version| version.replicas).max()));
         for live in names {
             replica_count.add_name(live).await;
         }
-        if dead.contains(&self.local()) {
+        if dead.contains(&self.names().local()) {
             replica_count.add_pins().await?;
             replica_count.forecast.lost_history.extend(replica_count.forecast.lost_pins.clone());
         }
 
         let mut silent = replica_count.finder.unresponsive();
-        silent.extend(self.absent_members());
+        silent.extend(self.trees().attendance().absent_members());
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
         replica_count.forecast.lost.sort();
         replica_count.forecast.lost_paths.sort();
@@ -253,12 +257,12 @@ impl Fs {
         min_replicas: u8,
         progress: &Sender<JobProgress>,
     ) -> Result<RestoreTestOutcome> {
-        let mut names: Vec<_> = self.all_names().await.try_collect().await?;
+        let mut names: Vec<_> = self.names().all_names().await.try_collect().await?;
         names.retain(|version| version.replicas >= min_replicas);
         names.shuffle(&mut rand::rng());
         names.truncate(RESTORE_TEST_FILES);
         names.sort_by_key(|version| version.chunks);
-        let names = names.iter().map(|version| self.short_reference(version)).collect();
+        let names = names.iter().map(|version| self.names().short_reference(version)).collect();
         Ok(self.deps.inspect.test_restore(&self.deps.export, suspects, names, progress).await)
     }
 }

@@ -1,6 +1,6 @@
 //! Lists and counts the files in which two versions differ.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::fetch::FetchJob;
@@ -12,7 +12,7 @@ use p2p_protocol::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{CONCURRENT_VERSIONS, Past, moves::MoveKeys};
+use super::{CONCURRENT_VERSIONS, History, moves::MoveKeys};
 use crate::{
     Result,
     error::FsError,
@@ -82,7 +82,7 @@ async fn file_changes(comparer: &mut TreeComparer<'_, FetchJob>, starts: Vec<Pat
     Ok(changes)
 }
 
-impl Past<'_> {
+impl History {
     /// Compares two references. Without `new`, `old` is compared with the same path in the current version of its name.
     /// One of the two paths need not exist. Returns the name of what was compared, and the changes. Cancel-safe.
     ///
@@ -91,7 +91,7 @@ impl Past<'_> {
     #[boxed]
     pub async fn diff(&self, old: &str, new: Option<String>) -> Result<(String, Vec<FileChange>)> {
         let new = match new {
-            Some(new) => match (self.fs.find_version(old), self.fs.find_version(&new)) {
+            Some(new) => match (self.names().find_version(old), self.names().find_version(&new)) {
                 // If only `old` has a path, and `new` is another version of the same name, use that path for both.
                 (Ok((before, path)), Ok((after, own))) if own.is_empty() && before.subject() == after.subject() => {
                     crate::trees::join_path(&new, &path)
@@ -104,11 +104,13 @@ impl Past<'_> {
                     why => why,
                 })?;
                 let current = versions.first().ok_or_else(|| FsError::NotFound(old.to_owned()))?;
-                crate::trees::join_path(&self.fs.exact_reference(current), &path)
+                crate::trees::join_path(&self.names().exact_reference(current), &path)
             }
         };
         let is_absent = |why: &ReadError| matches!(why, ReadError::NoEntry { .. } | ReadError::InFile { .. });
-        let (before, after) = match (self.fs.resolve(old, false).await, self.fs.resolve(&new, false).await) {
+        let resolve =
+            async |reference: &str| self.deps.inspect.resolve(&self.prepare_reference(reference, false).await?).await;
+        let (before, after) = match (resolve(old).await, resolve(&new).await) {
             (Ok(before), Ok(after)) => (Some(before), Some(after)),
             (Err(why), Ok(after)) if is_absent(&why) => (None, Some(after)),
             (Ok(before), Err(why)) if is_absent(&why) => (Some(before), None),
@@ -164,16 +166,33 @@ impl Past<'_> {
         old: &Publication,
         new: &Publication,
     ) -> Result<Option<Vec<FileChange>>> {
-        let old = self.fs.open_version(old.clone())?;
-        let new = self.fs.open_version(new.clone())?;
+        let old = self.names().open_version(old.clone())?;
+        let new = self.names().open_version(new.clone())?;
         // With a different key every file has a different CID.
         if !new.head.is_content() || old.content_key() != new.content_key() {
             return Ok(None);
         }
-        let before = self.fs.nodes(&old);
-        let after = self.fs.nodes(&new);
+        let before = self.trees().nodes(&old);
+        let after = self.trees().nodes(&new);
         let mut comparer = TreeComparer::new(&before, &after);
         comparer.budget = MAX_COUNTING_READS;
         file_changes(&mut comparer, roots(old.root(), new.root())).await.map(Some)
+    }
+
+    /// Returns the version that a reference reads from, the path in it, and all versions of its timeline that have
+    /// content, newest first.
+    pub(crate) async fn find_past(&self, reference: &str) -> Result<(Publication, TreePath, Vec<Publication>)> {
+        self.writer().prepare_read(reference, false).await?;
+        let reference = &self.deps.inspect.disambiguate(reference).await?;
+        let (version, path) =
+            self.names().find_after_catalogue_sync(reference, || self.names().find_version(reference)).await?;
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let line = shared.timeline_of(&version).ok_or_else(|| ReadError::UnknownName(reference.clone()))?;
+        let mut versions = [line.versions(), &self.names().snapshots(line)].concat();
+        versions.retain(|version| version.is_content() && self.names().may_see(version));
+        // Sort the current version first. A head made from an outdated base can have a higher number without being its
+        // successor.
+        versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));
+        Ok((version, path, versions))
     }
 }

@@ -9,7 +9,7 @@ use p2p_protocol::{
     dag::{ChildLink, DiffDepth, PathChange},
 };
 
-use super::{Past, short_id};
+use super::{History, short_id};
 use crate::{
     Result,
     trees::{TreeComparer, TreePath, roots, take_moves},
@@ -54,13 +54,13 @@ pub(super) async fn skip_moves(comparer: &mut TreeComparer<'_, FetchJob>, change
     });
 }
 
-impl Past<'_> {
+impl History {
     /// Returns the entries of `old` that are missing from `new`, sorted by path.
     #[boxed]
     pub(super) async fn deletions(&self, old: &Publication, new: &Publication) -> Result<Vec<Deletion>> {
-        let old = self.fs.open_version(old.clone())?;
-        let new = self.fs.open_version(new.clone())?;
-        let [before, after] = [&old, &new].map(|tree| self.fs.nodes(tree));
+        let old = self.names().open_version(old.clone())?;
+        let new = self.names().open_version(new.clone())?;
+        let [before, after] = [&old, &new].map(|tree| self.trees().nodes(tree));
         let mut comparer = TreeComparer::new(&before, &after);
         let mut changes = comparer.list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
         if changes.first().is_some_and(|change| change.path.is_empty()) {
@@ -132,10 +132,10 @@ impl Past<'_> {
     /// Returns whether `new` deleted entries from the folder `path` of `old`, and changed nothing else in it.
     #[boxed]
     async fn only_deletes(&self, old: &Publication, new: &Publication, path: &[String]) -> Result<bool> {
-        let before = self.fs.view_of(old)?;
-        let after = self.fs.view_of(new)?;
+        let before = self.names().view_of(old)?;
+        let after = self.names().view_of(new)?;
         let start = PathChange { path: path.to_vec(), old: before.link(path).await?, new: after.link(path).await? };
-        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.fs.nodes(view.tree()));
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.trees().nodes(view.tree()));
         let changes = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
         Ok(!changes.is_empty() && changes.iter().all(|change| change.new.is_none()))
     }

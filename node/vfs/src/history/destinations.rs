@@ -14,7 +14,7 @@ use p2p_protocol::{
 use tokio::time::timeout;
 
 use super::{
-    Past,
+    History,
     changes::{COUNTING_TIME, MAX_COMPARED_FILES, MAX_COUNTING_READS},
     moves::{MoveKey, MoveKeys},
 };
@@ -37,10 +37,10 @@ pub struct RemovedEntry {
     pub milliseconds: u64,
 }
 
-impl Past<'_> {
+impl History {
     /// Returns the name that a removed name was renamed to. A limited login learns of no other names.
     pub fn new_name_of(&self, line: &Timeline) -> Option<String> {
-        if self.fs.is_limited() { None } else { self.fs.deps.catalogue.rename_of(line).map(|note| note.label) }
+        if self.names().is_limited() { None } else { self.deps.catalogue.rename_of(line).map(|note| note.label) }
     }
 
     /// Returns for each entry the reference at which the same content arrived in another name at the time of its
@@ -48,12 +48,12 @@ impl Past<'_> {
     #[boxed]
     pub async fn destinations(&self, removed: &[RemovedEntry]) -> Vec<Option<String>> {
         let mut found = vec![None; removed.len()];
-        if self.fs.is_limited() {
+        if self.names().is_limited() {
             return found;
         }
         let Some(first) = removed.iter().map(|entry| entry.milliseconds).min() else { return found };
         let search = async {
-            let mut names = self.fs.names().await;
+            let mut names = self.writer().list_names().await;
             while let Ok(Some(current)) = names.try_next().await {
                 if current.time_milliseconds.saturating_add(MOVE_MILLISECONDS) >= first {
                     let _unreadable = self.find_arrivals(&current, removed, &mut found).await;
@@ -70,12 +70,12 @@ impl Past<'_> {
         removed: &[RemovedEntry],
         found: &mut [Option<String>],
     ) -> Result<()> {
-        let shared = self.fs.deps.catalogue.shared(&current.subject());
+        let shared = self.deps.catalogue.shared(&current.subject());
         let (Some(name), Some(line)) = (&current.name, shared.timeline_of(current)) else { return Ok(()) };
-        let mut versions = [line.versions(), &self.fs.snapshots(line)].concat();
+        let mut versions = [line.versions(), &self.names().snapshots(line)].concat();
         versions.retain(Publication::is_content);
         versions.sort_by_key(|version| version.version);
-        let view = self.fs.view_of(current)?;
+        let view = self.names().view_of(current)?;
         let mut arrivals = HashMap::new();
         for (entry, found) in removed.iter().zip(found).filter(|(entry, _)| entry.name != *name) {
             let Some((old, new)) = versions_around(&versions, entry.milliseconds) else { continue };
@@ -102,12 +102,12 @@ impl Past<'_> {
         old: Option<&Publication>,
         new: &Publication,
     ) -> Result<HashMap<ContentId, TreePath>> {
-        let after = self.fs.open_version(new.clone())?;
-        let before = self.fs.open_version(old.unwrap_or(new).clone())?;
+        let after = self.names().open_version(new.clone())?;
+        let before = self.names().open_version(old.unwrap_or(new).clone())?;
         let link = |cid| ChildLink { cid, tsize: 0 };
         let start =
             PathChange { path: Vec::new(), old: old.map(|_| link(before.root())), new: Some(link(after.root())) };
-        let nodes = [&before, &after].map(|tree| self.fs.nodes(tree));
+        let nodes = [&before, &after].map(|tree| self.trees().nodes(tree));
         let mut comparer = TreeComparer::new(&nodes[0], &nodes[1]);
         comparer.budget = MAX_COUNTING_READS;
         let mut added = comparer.list(vec![start], DiffDepth::Topmost).await?;

@@ -24,8 +24,8 @@ use p2p_node_util::{
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName};
 use serde::{Deserialize, Serialize};
 
-use super::Past;
-use crate::{Fs, Result, names::notices::FsNotice, records::KeyedByName as _};
+use super::History;
+use crate::{Result, names::notices::FsNotice, records::KeyedByName as _};
 
 const DROPPED: RecordTable<DropRecord> = RecordTable::json(RecordKind::Dropped).decoded_by(|_, value| {
     let record: DropRecord = serde_json::from_slice(value).ok()?;
@@ -94,7 +94,7 @@ fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
 }
 
 struct DropWatcher {
-    fs: Fs,
+    history: History,
     /// Drops that are not yet recorded on disk, by name. They must be kept here, because the catalogue reports each
     /// only once.
     unlisted: BTreeMap<String, Vec<Publication>>,
@@ -106,35 +106,35 @@ impl Worker for DropWatcher {
     async fn round(&mut self) -> RoundOutcome {
         let mut worst = WorstSetback::default();
         if !self.has_resumed {
-            let resumed = self.fs.past().hold_foreign_drops().await;
+            let resumed = self.history.hold_foreign_drops().await;
             self.has_resumed = resumed.is_ok();
             worst.note(resumed);
         }
         for name in Vec::from_iter(self.unlisted.keys().cloned()) {
-            let listed = self.fs.past().note_foreign_drop(&name, &self.unlisted[&name]).await;
+            let listed = self.history.note_foreign_drop(&name, &self.unlisted[&name]).await;
             if listed.is_ok() {
                 self.unlisted.remove(&name);
             }
             worst.note(listed);
         }
         // The notes of erasures and their revisions wake this worker too.
-        self.fs.past().review_erasures();
+        self.history.review_erasures();
         worst.into_result()?;
         Ok(NextRound::WhenWoken)
     }
 
     async fn woken(&mut self) {
-        for (name, dropped) in self.fs.deps.catalogue.next_announced_drops().await {
+        for (name, dropped) in self.history.deps.catalogue.next_announced_drops().await {
             self.unlisted.entry(name).or_default().extend(dropped);
         }
     }
 }
 
-impl Past<'_> {
+impl History {
     /// Runs a user's `command` that drops versions of `name`. The dropped versions are recorded as restorable and
     /// announced to the other machines, even if the command fails halfway. The caller holds the name's lock.
     pub(crate) async fn with_way_back<T>(&self, name: &str, command: impl Future<Output = Result<T>>) -> Result<T> {
-        let before = self.fs.deps.catalogue.kept_for(name);
+        let before = self.deps.catalogue.kept_for(name);
         let outcome = command.await;
         // A failure to record the drop is not fatal, because the command may be needed to empty a full disk.
         if let Err(error) = self.note_own_drop(name, before).await {
@@ -145,16 +145,16 @@ impl Past<'_> {
 
     #[boxed]
     async fn note_own_drop(&self, name: &str, mut dropped: Vec<Publication>) -> Result<()> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let staying: BTreeSet<_> = catalogue.kept_for(name).iter().map(Publication::version_key).collect();
         dropped.retain(|old| !staying.contains(&old.version_key()));
         // Ignore other machines' versions, which their publishers may have pruned meanwhile.
-        dropped.retain(|old| old.publisher == self.fs.local() || catalogue.is_excluded(&old.publisher));
+        dropped.retain(|old| old.publisher == self.names().local() || catalogue.is_excluded(&old.publisher));
         if dropped.is_empty() {
             return Ok(());
         }
         let listed = self.list_as_dropped(name, &dropped, false).await;
-        if self.fs.shares_names() {
+        if self.names().shares_names() {
             catalogue.announce_drop(name, &dropped).await?;
         }
         Ok(listed?)
@@ -166,12 +166,12 @@ impl Past<'_> {
         subject: &EntrySubject,
         chosen: &(dyn Fn(&Publication) -> bool + Sync),
     ) -> Result<()> {
-        let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
+        let Some(archive) = &self.deps.archive else { return Ok(()) };
         if let EntrySubject::Name(name) = subject {
             let held = archive.held(Some(name))?.into_iter().map(|held| held.publication);
             // Listing the versions that are still to be fetched as this machine's own drops ends their download.
             let wanted = archive.wanted().into_iter();
-            let wanted = wanted.filter(|version| self.fs.deps.catalogue.name_behind(version).as_ref() == Some(name));
+            let wanted = wanted.filter(|version| self.deps.catalogue.name_behind(version).as_ref() == Some(name));
             if let Err(error) =
                 self.list_as_dropped(name, &Vec::from_iter(held.chain(wanted).filter(chosen)), false).await
             {
@@ -183,14 +183,14 @@ impl Past<'_> {
 
     /// Returns the versions that this archive holds, of one name or of all content.
     pub(crate) fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>> {
-        Ok(self.fs.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
+        Ok(self.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
     }
 
     /// Starts the worker that records and reports versions dropped on other machines. It runs until the node stops.
     pub(crate) fn watch_drops(&self) {
-        self.fs.deps.tasks.drive(
+        self.deps.tasks.drive(
             WorkerPlan::new("drops"),
-            DropWatcher { fs: self.fs.clone(), unlisted: BTreeMap::new(), has_resumed: false },
+            DropWatcher { history: self.clone(), unlisted: BTreeMap::new(), has_resumed: false },
         );
     }
 
@@ -204,7 +204,7 @@ impl Past<'_> {
             let DropRecord { name, dropped_milliseconds, publication, .. } = record;
             Some(SharedDrop { name, seconds_left, dropped_milliseconds, publication })
         };
-        Ok(DROPPED.readable_of(&self.fs.deps.store, None)?.into_iter().filter_map(share).take(limit).collect())
+        Ok(DROPPED.readable_of(&self.deps.store, None)?.into_iter().filter_map(share).take(limit).collect())
     }
 
     /// Lists another machine's `drops` on this archive, and fetches them.
@@ -218,10 +218,10 @@ impl Past<'_> {
             let key = key_of(&name, &publication);
             // A listed publication may have been released here on purpose.
             if Publication::from_unsigned_bytes(&publication).is_ok()
-                && DROPPED.get_readable(&self.fs.deps.store, &key)?.is_none()
+                && DROPPED.get_readable(&self.deps.store, &key)?.is_none()
             {
-                let passed = self.fs.deps.grace_period.as_secs().saturating_sub(seconds_left);
-                let since = self.fs.now().saturating_sub(passed);
+                let passed = self.deps.grace_period.as_secs().saturating_sub(seconds_left);
+                let since = self.names().now().saturating_sub(passed);
                 let record = DropRecord { name, since, dropped_milliseconds, publication, is_foreign: true };
                 changes.push((key, Some(DROPPED.encode(&record))));
             }
@@ -229,14 +229,14 @@ impl Past<'_> {
         if changes.is_empty() {
             return Ok(());
         }
-        self.fs.deps.store.change_records(changes).await?;
+        self.deps.store.change_records(changes).await?;
         self.hold_foreign_drops().await
     }
 
     /// Makes an archive fetch and retain the listed versions that other machines have dropped.
     async fn hold_foreign_drops(&self) -> Result<(), StoreError> {
-        let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
-        for (_, record) in DROPPED.readable_of(&self.fs.deps.store, None)? {
+        let Some(archive) = &self.deps.archive else { return Ok(()) };
+        for (_, record) in DROPPED.readable_of(&self.deps.store, None)? {
             if record.is_foreign
                 && let Some(left) = self.grace_left(&record)
                 && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
@@ -248,29 +248,29 @@ impl Past<'_> {
     }
 
     async fn note_foreign_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
-        if let Some(archive) = &self.fs.deps.archive {
-            archive.hold(dropped, self.fs.deps.grace_period).await?;
+        if let Some(archive) = &self.deps.archive {
+            archive.hold(dropped, self.deps.grace_period).await?;
         }
         self.list_as_dropped(name, dropped, true).await?;
         // An erasure has its own notice. The report that a machine has revised everything may arrive with the revisions.
         let is_erasure = self.has_erasure(name);
         let unexplained = dropped.iter().filter(|old| !(is_erasure && self.is_revised(old)));
         for publisher in unexplained.map(|old| old.publisher).collect::<BTreeSet<_>>() {
-            let machine = self.fs.machine_name(&publisher);
-            self.fs.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
+            let machine = self.names().machine_name(&publisher);
+            self.names().give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
         }
         Ok(())
     }
 
     /// Returns whether the catalogue has a revision in place of `old`.
     fn is_revised(&self, old: &Publication) -> bool {
-        let retained = self.fs.deps.catalogue.version(&old.publisher, &old.key(), old.version);
+        let retained = self.deps.catalogue.version(&old.publisher, &old.key(), old.version);
         retained.is_some_and(|retained| retained.is_other_revision_of(old))
     }
 
     /// Returns the publications of `name` that are recorded as dropped because revisions have replaced them.
     pub(crate) fn revised_originals(&self, name: &str) -> Result<Vec<Publication>> {
-        let records = DROPPED.readable_of(&self.fs.deps.store, Some(name))?.into_iter();
+        let records = DROPPED.readable_of(&self.deps.store, Some(name))?.into_iter();
         let records = records.filter(|(_, record)| self.grace_left(record).is_some());
         let listed = records.filter_map(|(_, record)| Publication::from_unsigned_bytes(&record.publication).ok());
         Ok(listed.filter(|old| self.is_revised(old)).collect())
@@ -279,11 +279,11 @@ impl Past<'_> {
     /// Ends the way back to the dropped publication `old`.
     pub(crate) async fn unlist_dropped(&self, name: &str, old: &Publication) -> Result<(), StoreError> {
         let Ok(publication) = old.to_unsigned_bytes() else { return Ok(()) };
-        self.fs.deps.store.change_records(vec![(key_of(name, &publication), None)]).await
+        self.deps.store.change_records(vec![(key_of(name, &publication), None)]).await
     }
 
     async fn list_as_dropped(&self, name: &str, dropped: &[Publication], is_foreign: bool) -> Result<(), StoreError> {
-        let since = self.fs.now();
+        let since = self.names().now();
         let dropped_milliseconds = now_milliseconds();
         let mut changes = Vec::new();
         // Encoding cannot fail for a publication that was signed.
@@ -292,26 +292,26 @@ impl Past<'_> {
             let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication, is_foreign };
             changes.push((key, Some(DROPPED.encode(&record))));
         }
-        self.fs.deps.store.change_records(changes).await
+        self.deps.store.change_records(changes).await
     }
 
     /// Returns the seconds that are left of a record's grace period.
     fn grace_left(&self, record: &DropRecord) -> Option<u64> {
-        self.fs.deps.grace_period.as_secs().checked_sub(self.fs.now().saturating_sub(record.since))
+        self.deps.grace_period.as_secs().checked_sub(self.names().now().saturating_sub(record.since))
     }
 
     /// Removes the records whose grace period is over.
     pub(crate) async fn expire_dropped(&self) -> Result<(), StoreError> {
         let mut changes = Vec::new();
-        for (key, record) in DROPPED.readable_of(&self.fs.deps.store, None)? {
+        for (key, record) in DROPPED.readable_of(&self.deps.store, None)? {
             if self.grace_left(&record).is_none() {
                 changes.push((key, None));
-            } else if record.since > self.fs.now() {
+            } else if record.since > self.names().now() {
                 // The running-time clock goes back if the store's index is rebuilt.
-                changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.fs.now(), ..record }))));
+                changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.names().now(), ..record }))));
             }
         }
-        if changes.is_empty() { Ok(()) } else { self.fs.deps.store.change_records(changes).await }
+        if changes.is_empty() { Ok(()) } else { self.deps.store.change_records(changes).await }
     }
 
     /// Returns the publications recorded as dropped, of one name or of all, grouped by name.
@@ -326,7 +326,7 @@ impl Past<'_> {
                 until_milliseconds: now_milliseconds().saturating_add(left.as_secs().saturating_mul(1000)),
             });
         }
-        for (_, record) in DROPPED.readable_of(&self.fs.deps.store, name)? {
+        for (_, record) in DROPPED.readable_of(&self.deps.store, name)? {
             if let Some(left) = self.grace_left(&record)
                 && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
             {
@@ -356,7 +356,7 @@ impl Past<'_> {
         let mut found = Vec::new();
         for listed in self.all_dropped(name)?.chunk_by(|a, b| a.version.name == b.version.name) {
             // Omit versions that are still retained: a snapshot can outlive its version, and vice versa.
-            let kept = self.fs.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
+            let kept = self.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
             let mut seen: HashSet<_> = kept.iter().map(|kept| (number(kept), kept.root)).collect();
             found.extend(listed.iter().filter(|of| seen.insert((of.version.version, of.version.root))).cloned());
         }
@@ -370,7 +370,7 @@ impl Past<'_> {
         for (name, mut listed) in self.load_dropped(name)? {
             listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
             listed.retain(|of| number(&of.version) > 0 && of.version.name != Some(trash_tree_name(&name)));
-            let shared = self.fs.writable(&name);
+            let shared = self.names().writable(&name);
             for dropped in listed {
                 let Some(version) = as_snapshot(&shared, &name, dropped.version) else { continue };
                 found.push(DroppedVersion { version, ..dropped });
@@ -382,13 +382,13 @@ impl Past<'_> {
     /// Returns the newest dropped version of the timeline of `head` that can be read and has `path`.
     pub(super) async fn last_dropped_with(&self, head: &Publication, path: &[String]) -> Result<Option<Publication>> {
         for DroppedVersion { version, .. } in self.dropped_versions(Some(head.name.as_deref().unwrap_or_default()))? {
-            if version.origins().is_disjoint(&head.origins()) || !self.fs.may_see(&version) {
+            if version.origins().is_disjoint(&head.origins()) || !self.names().may_see(&version) {
                 continue;
             }
-            match self.fs.link_in(&version, path).await {
+            match self.names().link_in(&version, path).await {
                 Ok(Some(_)) => return Ok(Some(version)),
                 // Fail if an offline machine may have this version, or older content would be mistaken for the latest.
-                Err(why) if !self.fs.is_lost(&why) => return Err(why),
+                Err(why) if !self.trees().is_lost(&why) => return Err(why),
                 Ok(None) | Err(_) => {}
             }
         }
@@ -397,17 +397,17 @@ impl Past<'_> {
 
     /// Returns the dropped version in `NAME@VERSION/path`, and the path, which may be empty.
     pub(crate) fn find_dropped(&self, reference: &str) -> Result<Option<(Publication, Vec<String>)>> {
-        let Some(asked) = self.fs.deps.inspect.numbered_path(reference) else { return Ok(None) };
+        let Some(asked) = self.deps.inspect.numbered_path(reference) else { return Ok(None) };
         let mut found: Vec<_> = self.all_dropped(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
         // A far machine that is behind also keeps the last versions that it completed, and `status` may name one.
-        let shared = self.fs.writable(&asked.name);
-        let kept = superseded(&self.fs.deps.store)?.into_iter().filter(|old| old.name.as_ref() == Some(&asked.name));
+        let shared = self.names().writable(&asked.name);
+        let kept = superseded(&self.deps.store)?.into_iter().filter(|old| old.name.as_ref() == Some(&asked.name));
         found.extend(kept.filter_map(|old| as_snapshot(&shared, &asked.name, old)));
         found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
-        found.retain(|old| self.fs.may_see(old));
+        found.retain(|old| self.names().may_see(old));
         found.dedup_by_key(|old| old.root);
         if found.len() > 1 {
-            let choices = found.iter().map(|old| self.fs.exact_reference(old)).collect();
+            let choices = found.iter().map(|old| self.names().exact_reference(old)).collect();
             return Err(ReadError::Ambiguous { name: asked.name, choices }.into());
         }
         Ok(found.pop().map(|version| (version, asked.path)))
@@ -416,24 +416,24 @@ impl Past<'_> {
     /// Returns how many versions this machine would drop immediately if the name of `current` were removed, bypassing
     /// the trash.
     pub fn count_dropped_by_removal(&self, current: &Publication) -> u64 {
-        let Some(name) = &current.name else { return u64::from(current.publisher == self.fs.local()) };
-        let catalogue = &self.fs.deps.catalogue;
-        let goes = |old: &&Publication| old.publisher == self.fs.local() || catalogue.is_excluded(&old.publisher);
+        let Some(name) = &current.name else { return u64::from(current.publisher == self.names().local()) };
+        let catalogue = &self.deps.catalogue;
+        let goes = |old: &&Publication| old.publisher == self.names().local() || catalogue.is_excluded(&old.publisher);
         let held = self.held(Some(name)).unwrap_or_default();
         count_versions(catalogue.kept_for(name).iter().filter(goes).chain(held.iter().map(|held| &held.publication)))
     }
 
     /// Returns how many versions an add under `name` would drop by changing their count to `keep`.
     pub fn count_dropped_by_keep(&self, name: &str, keep: u64) -> u64 {
-        let name = self.fs.published_form(name);
-        let shared = self.fs.writable(&name);
-        let Some(line) = shared.timeline_by(&self.fs.local()) else { return 0 };
-        if keep == 0 || self.policy_of(line).keep == Some(keep) {
+        let name = self.names().published_form(name);
+        let shared = self.names().writable(&name);
+        let Some(line) = shared.timeline_by(&self.names().local()) else { return 0 };
+        if keep == 0 || self.names().policy_of(line).keep == Some(keep) {
             return 0;
         }
         let staying = line.versions().iter().filter(|old| old.is_content()).zip(1..keep);
         let lowest = staying.last().map_or(u64::MAX, |(old, _)| old.version);
-        let goes = |old: &&Publication| old.publisher == self.fs.local() && number(old) < lowest;
-        count_versions(self.fs.deps.catalogue.kept_for(&name).iter().filter(goes))
+        let goes = |old: &&Publication| old.publisher == self.names().local() && number(old) < lowest;
+        count_versions(self.deps.catalogue.kept_for(&name).iter().filter(goes))
     }
 }

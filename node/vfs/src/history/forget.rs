@@ -11,15 +11,11 @@ use p2p_node_util::boxed;
 use p2p_protocol::{PeerId, catalogue::Publication};
 
 use super::{
-    Past,
+    History,
     rules::{batches::BatchName, forgetting::ForgetBounds},
     usage::ChunkTally,
 };
-use crate::{
-    Result,
-    error::FsError,
-    writer::commit::{CopyWait, Receipt},
-};
+use crate::{Result, error::FsError, trees::CopyWait, writer::commit::Receipt};
 
 /// Whether `forget` changes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,7 +43,7 @@ pub struct Forgotten {
     pub receipts: Vec<Receipt>,
 }
 
-impl Past<'_> {
+impl History {
     /// Drops the versions and snapshots of a name that were made before the Unix time `milliseconds`, and the paths
     /// that were deleted before then. Heads are kept.
     ///
@@ -55,7 +51,7 @@ impl Past<'_> {
     /// Fails if the reference is not a whole name that this machine may change.
     #[boxed]
     pub async fn forget(&self, reference: &str, milliseconds: u64, mode: ForgetMode) -> Result<Forgotten> {
-        self.fs.refresh(&[reference.to_owned()]).await;
+        self.names().refresh(&[reference.to_owned()]).await;
         let (asked, path, _) = self.find_past(reference).await.map_err(|why| match why {
             FsError::Read(ReadError::FreshRoot(cid)) => FsError::Unnamed(cid),
             why => why,
@@ -64,15 +60,14 @@ impl Past<'_> {
         if !path.is_empty() {
             return Err(ReadError::PathNotAllowed(reference.to_owned()).into());
         }
-        if !matches!(self.fs.deps.inspect.reference_form(reference), Ok(ContentPathForm::Name(_, text)) if text == name)
-        {
+        if !matches!(self.deps.inspect.reference_form(reference), Ok(ContentPathForm::Name(_, text)) if text == name) {
             return Err(FsError::ForgetsOneVersion(reference.to_owned()));
         }
-        if !self.fs.may_change(&asked) {
-            self.fs.check_claim(&asked, None)?;
+        if !self.names().may_change(&asked) {
+            self.names().check_claim(&asked, None)?;
         }
-        let catalogue = &self.fs.deps.catalogue;
-        let volume = self.fs.volume(&name);
+        let catalogue = &self.deps.catalogue;
+        let volume = self.writer().volume(&name);
         let publisher = volume.publisher.lock().await;
         let shared = catalogue.writable(&name);
         let line = shared.timeline_of(&asked).filter(|line| line.is_active()).ok_or(FsError::Changed(name.clone()))?;
@@ -86,7 +81,7 @@ impl Past<'_> {
         if mode == ForgetMode::Drop
             && let Some(last) = earlier.map(|version| version.version).max()
             && let Err(error) = self.keep_deleted_since(line, milliseconds).await
-            && !self.fs.is_lost(&error)
+            && !self.trees().is_lost(&error)
         {
             // Version `last` contains everything deleted since. The others are still dropped, because this is how a
             // full store frees space.
@@ -101,7 +96,7 @@ impl Past<'_> {
         staying.extend(kept);
 
         let others: BTreeSet<_> =
-            dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.fs.local()).collect();
+            dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.names().local()).collect();
         let is_head = |old: &Publication| line.heads().any(|head| head.version_key() == old.version_key());
         let is_released = |old: &Publication| old.time_milliseconds < milliseconds && !is_head(old);
         let held = self.held(Some(&name))?.into_iter().filter_map(HeldVersion::into_version);
@@ -124,29 +119,28 @@ impl Past<'_> {
             self.with_way_back(&name, forget).await?;
             // Unchanged entries are confirmed too, because this may repeat a command that no machine has confirmed.
             published.extend(catalogue.own_latest_for(&name));
-            self.fs.ask_for_erasure().await;
+            self.ask_for_overwrite().await;
         }
         drop(publisher);
 
         // The manifests of the dropped versions are still readable during the grace period.
         let mut tally = ChunkTally::default();
-        tally.add_versions(self.fs, &staying).await;
+        tally.add_versions(self, &staying).await;
         let mut emptied = Vec::new();
         for tree in trash_trees {
             // Unreadable trash trees are not counted.
-            if tree.publisher != self.fs.local() {
-                tally.add_versions(self.fs, &[tree]).await;
+            if tree.publisher != self.names().local() {
+                tally.add_versions(self, &[tree]).await;
             } else if self.tally_deleted_since(&tree, milliseconds, &mut tally).await.unwrap_or(false) {
                 emptied.push(tree);
             }
         }
-        let bytes = tally.add_versions(self.fs, &dropped).await + tally.add_versions(self.fs, &emptied).await;
+        let bytes = tally.add_versions(self, &dropped).await + tally.add_versions(self, &emptied).await;
         let numbers: BTreeSet<_> = dropped.iter().map(|version| version.version).collect();
         let versions =
             numbers.iter().filter(|number| staying.iter().all(|other| other.version != **number)).count() as u64;
-        let delay =
-            self.fs.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.fs.deps.trash_period };
-        let confirmations = published.into_iter().map(|it| self.fs.confirm(Receipt::of(it), CopyWait::default()));
+        let delay = self.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.deps.trash_period };
+        let confirmations = published.into_iter().map(|it| self.writer().confirm(Receipt::of(it), CopyWait::default()));
         let receipts = join_all(confirmations).await;
         Ok(Forgotten { name, versions, bytes, delay, others, receipts })
     }
@@ -159,7 +153,7 @@ impl Past<'_> {
             if batch.name.removed_milliseconds < milliseconds {
                 has_earlier = true;
             } else if let Some(link) = batch.view.link(&batch.name.locate(&[])).await? {
-                tally.add_links(&self.fs.nodes(batch.view.tree()), vec![link]).await?;
+                tally.add_links(&self.trees().nodes(batch.view.tree()), vec![link]).await?;
             }
         }
         Ok(has_earlier)

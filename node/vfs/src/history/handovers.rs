@@ -16,12 +16,12 @@ use p2p_protocol::{
 };
 
 use super::{
-    Past,
+    History, is_scratch,
     rules::{
         batches::{BatchKind, BatchName, TrashEntry},
         handovers::{HandoverTimes, day_of},
         periods::is_timed,
-        trash::{deletes_into_trash, is_scratch},
+        trash::deletes_into_trash,
     },
     trash::CROWDED_VERSIONS,
 };
@@ -65,7 +65,7 @@ impl WriterEvidence {
     }
 }
 
-impl Past<'_> {
+impl History {
     /// Returns the evidence about the writers of the files that `next` replaced in `old`, or `None` if there was no
     /// handover.
     async fn writer_evidence(
@@ -87,17 +87,17 @@ impl Past<'_> {
             return Ok(Some(WriterEvidence::Missing));
         }
         if old.lineage.has_state && next.lineage.has_state {
-            return Ok(self.fs.changed_writers(old, next).await?.map(WriterEvidence::Entries));
+            return Ok(self.writer().changed_writers(old, next).await?.map(WriterEvidence::Entries));
         }
         // An edit takes a snapshot before it replaces a device's file, but a whole tree does not.
-        let is_own_tree = !next.terms().is_edit && [old, next].iter().all(|of| of.publisher == self.fs.local());
-        if is_own_tree && self.may_have_device_files(next.name.as_deref().unwrap_or_default()) {
+        let is_own_tree = !next.terms().is_edit && [old, next].iter().all(|of| of.publisher == self.names().local());
+        if is_own_tree && self.writer().may_have_device_files(next.name.as_deref().unwrap_or_default()) {
             return Ok(Some(WriterEvidence::Missing));
         }
         if !is_shared {
             return Ok(None);
         }
-        let snapshots = self.fs.snapshots(line);
+        let snapshots = self.names().snapshots(line);
         let earlier =
             line.versions().iter().chain(&snapshots).filter(|of| of.is_content() && of.version <= old.version);
         let of_other = earlier.filter(|of| of.publisher != next.publisher).max_by_key(|of| of.version);
@@ -106,7 +106,7 @@ impl Past<'_> {
         if replaced.any(|(_, number)| of_other.is_none_or(|retained| retained.version < *number)) {
             return Ok(Some(WriterEvidence::Missing));
         }
-        of_other.map(|version| Ok(WriterEvidence::LastOfOther(self.fs.view_of(version)?.into()))).transpose()
+        of_other.map(|version| Ok(WriterEvidence::LastOfOther(self.names().view_of(version)?.into()))).transpose()
     }
 
     /// Returns the handovers from `old` to `next`, which is its oldest retained successor in `line`.
@@ -122,10 +122,10 @@ impl Past<'_> {
         if evidence.is_none() && !is_crowded {
             return Ok(Vec::new());
         }
-        let before = self.fs.view_of(old)?;
-        let after = self.fs.view_of(next)?;
+        let before = self.names().view_of(old)?;
+        let after = self.names().view_of(next)?;
         let mut paths = BTreeSet::new();
-        for change in self.fs.topmost_changes(before.tree(), after.tree()).await? {
+        for change in self.trees().topmost_changes(before.tree(), after.tree()).await? {
             // A transaction may change only a database's log.
             paths.extend(database_of_log(&change.path));
             if change.old.is_some() {
@@ -166,12 +166,12 @@ impl Past<'_> {
         let batch = BatchName {
             version: old.version,
             removed_milliseconds: milliseconds,
-            since: self.fs.now(),
+            since: self.names().now(),
             depth: path.len(),
             kind,
         };
         let attribute_view =
-            if old.lineage.has_state { None } else { View::of_attributes(self.fs, before.tree().clone()) };
+            if old.lineage.has_state { None } else { View::of_attributes(self.names(), before.tree().clone()) };
         let mut entries = Vec::new();
         for (path, link) in before.logs_of(path).await?.beside(path).chain([(path.to_vec(), link)]) {
             let attributes = match &attribute_view {
@@ -188,7 +188,7 @@ impl Past<'_> {
     async fn handovers_of_others(&self, line: &Timeline, days: &HashSet<u64>) -> Vec<Handover> {
         let versions = Vec::from_iter(line.versions().iter().filter(|version| version.is_content()));
         let mut handovers = Vec::new();
-        for (at, old) in versions.iter().enumerate().filter(|(_, old)| old.publisher != self.fs.local()) {
+        for (at, old) in versions.iter().enumerate().filter(|(_, old)| old.publisher != self.names().local()) {
             if let Some(next) = versions[..at].iter().rfind(|next| next.continues(old))
                 && days.contains(&day_of(next.time_milliseconds))
                 && deletes_into_trash(next)

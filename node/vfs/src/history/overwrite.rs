@@ -9,17 +9,17 @@ use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
-use crate::Fs;
+use super::History;
 
-const PROGRESS: RecordTable<ErasureProgress> = RecordTable::json(RecordKind::Erasure);
+const PROGRESS: RecordTable<OverwriteProgress> = RecordTable::json(RecordKind::Erasure);
 pub(crate) const FORMATS: StoredFormats = &[&PROGRESS];
 
 /// The latest request to overwrite deleted content, and the latest that this machine has carried out.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct ErasureProgress {
+pub struct OverwriteProgress {
     /// About the Unix time of the last early deletion on any machine, or 0.
     pub asked: u64,
-    /// The value that `asked` had when the last erasure began.
+    /// The value that `asked` had when the last overwriting began.
     pub done: u64,
     /// The value of `asked` whose grace period this machine is waiting for, or last waited for.
     #[serde(default)]
@@ -30,41 +30,42 @@ pub struct ErasureProgress {
 }
 
 #[derive(Default)]
-pub(crate) struct Erasures {
-    progress: watch::Sender<ErasureProgress>,
+pub(crate) struct Overwrites {
+    progress: watch::Sender<OverwriteProgress>,
     /// Held while the progress is saved, so that an older value never replaces a newer one.
     saving: Mutex<()>,
 }
 
-impl Fs {
-    pub(crate) fn load_erasures(&self) -> Result<(), StoreError> {
+impl History {
+    pub(crate) fn load_overwrites(&self) -> Result<(), StoreError> {
         let saved = PROGRESS.get_readable(&self.deps.store, PROGRESS.prefix())?;
-        self.shared.erasures.progress.send_replace(saved.unwrap_or_default());
+        self.shared.overwrites.progress.send_replace(saved.unwrap_or_default());
         Ok(())
     }
 
-    /// Subscribes to the progress of erasures.
-    pub fn erasures(&self) -> watch::Receiver<ErasureProgress> {
-        self.shared.erasures.progress.subscribe()
+    /// Subscribes to the progress of overwriting.
+    pub fn overwrites(&self) -> watch::Receiver<OverwriteProgress> {
+        self.shared.overwrites.progress.subscribe()
     }
 
     /// Asks all machines to overwrite the chunks that a deletion has just released.
-    pub(crate) async fn ask_for_erasure(&self) {
+    pub(crate) async fn ask_for_overwrite(&self) {
         let now = p2p_node_cluster::peers::clock_check::unix_seconds();
-        let asked = now.max(self.erasures().borrow().asked.saturating_add(1));
-        self.advance_erasures(ErasureProgress { asked, ..ErasureProgress::default() }).await;
+        let asked = now.max(self.overwrites().borrow().asked.saturating_add(1));
+        self.advance_overwrites(OverwriteProgress { asked, ..OverwriteProgress::default() }).await;
     }
 
     /// Waits for a request that is not carried out yet, and then until this machine has run for `delay` since it began
     /// to wait for that request, also across restarts. Returns the request.
     #[boxed]
-    pub async fn wait_for_erasure(&self, delay: Duration) -> Option<u64> {
-        let old = *self.erasures().wait_for(|progress| progress.asked != progress.done).await.ok()?;
+    pub async fn wait_for_overwrite(&self, delay: Duration) -> Option<u64> {
+        let old = *self.overwrites().wait_for(|progress| progress.asked != progress.done).await.ok()?;
         if old.awaited <= old.done {
-            self.advance_erasures(ErasureProgress { awaited: old.asked, awaited_since: self.now(), ..old }).await;
+            self.advance_overwrites(OverwriteProgress { awaited: old.asked, awaited_since: self.names().now(), ..old })
+                .await;
         }
-        let ErasureProgress { awaited, awaited_since, .. } = *self.erasures().borrow();
-        let waited = Duration::from_secs(self.now().saturating_sub(awaited_since));
+        let OverwriteProgress { awaited, awaited_since, .. } = *self.overwrites().borrow();
+        let waited = Duration::from_secs(self.names().now().saturating_sub(awaited_since));
         tokio::time::sleep(delay.saturating_sub(waited)).await;
         Some(awaited)
     }
@@ -72,12 +73,12 @@ impl Fs {
     /// Raises the progress to at least `new`, and saves it. A deletion must succeed on a full disk, so a failure to
     /// save is only logged.
     #[boxed]
-    pub async fn advance_erasures(&self, new: ErasureProgress) {
-        let Erasures { progress, saving } = &self.shared.erasures;
+    pub async fn advance_overwrites(&self, new: OverwriteProgress) {
+        let Overwrites { progress, saving } = &self.shared.overwrites;
         let _in_order = saving.lock().await;
         let old = *progress.borrow();
         let waiting = if new.awaited > old.awaited { new } else { old };
-        let new = ErasureProgress { asked: old.asked.max(new.asked), done: old.done.max(new.done), ..waiting };
+        let new = OverwriteProgress { asked: old.asked.max(new.asked), done: old.done.max(new.done), ..waiting };
         if new == old {
             return;
         }

@@ -10,7 +10,7 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-use super::{CONCURRENT_VERSIONS, FileChange, FileChangeKind, Past, changes::COUNTING_TIME, trash_tree::TrashBatch};
+use super::{CONCURRENT_VERSIONS, FileChange, FileChangeKind, History, changes::COUNTING_TIME, trash_tree::TrashBatch};
 use crate::{
     Result,
     error::FsError,
@@ -43,7 +43,7 @@ struct PathState {
     batch: Option<TrashBatch>,
 }
 
-impl Past<'_> {
+impl History {
     /// Returns the versions in which the path in a reference changed, newest first. If an entry was moved there, its
     /// changes under its former path are included. Cancel-safe.
     ///
@@ -99,7 +99,7 @@ impl Past<'_> {
             changed.push(async move {
                 let entry = match &described.batch {
                     Some(batch) => batch.view.lookup(&batch.name.locate(path)).await?,
-                    None => self.fs.view_of(&described.version)?.lookup(path).await?,
+                    None => self.names().view_of(&described.version)?.lookup(path).await?,
                 };
                 let Some(entry) = entry else { return Ok(None) };
                 let version = new.version.clone();
@@ -139,7 +139,7 @@ impl Past<'_> {
     }
 
     async fn path_state(&self, version: Publication, path: &[String]) -> Result<PathState> {
-        let view = self.fs.view_of(&version)?;
+        let view = self.names().view_of(&version)?;
         let link = view.link(path).await?;
         // An unreachable database log must not hide the versions.
         let logs = view.logs_of(path).await.unwrap_or_default();

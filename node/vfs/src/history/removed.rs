@@ -15,16 +15,14 @@ use p2p_protocol::{
 };
 
 use super::{
-    CONCURRENT_VERSIONS, Past,
+    CONCURRENT_VERSIONS, History,
     deletions::skip_moves,
-    rules::{
-        batches::BatchKind,
-        trash::{deletes_into_trash, is_scratch},
-    },
+    is_scratch,
+    rules::{batches::BatchKind, trash::deletes_into_trash},
     trash_tree::TrashBatch,
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     features::search::{fold, is_match},
     names::view::{FsEntry, View},
@@ -68,10 +66,10 @@ impl FormerTree {
     }
 }
 
-impl Past<'_> {
+impl History {
     pub(super) fn former_version(&self, version: &Publication) -> Result<FormerTree> {
-        let reference = self.fs.numbered_reference(version);
-        Ok(FormerTree { view: self.fs.view_of(version)?, root: Vec::new(), version: version.version, reference })
+        let reference = self.names().numbered_reference(version);
+        Ok(FormerTree { view: self.names().view_of(version)?, root: Vec::new(), version: version.version, reference })
     }
 
     pub(super) fn former_batch(&self, current: &Publication, batch: &TrashBatch) -> FormerTree {
@@ -80,8 +78,8 @@ impl Past<'_> {
         let writer = batch.view.tree().head.publisher;
         let mut reference = format!("{name}@{version}");
         // Machines that were disconnected from each other may have used the same version number.
-        if self.fs.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
-            reference = format!("{}/{reference}", self.fs.machine_in_reference(&writer));
+        if self.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
+            reference = format!("{}/{reference}", self.names().machine_in_reference(&writer));
         }
         FormerTree { view: batch.view.clone(), root: batch.name.locate(&[]), version, reference }
     }
@@ -105,8 +103,13 @@ impl Past<'_> {
         let (_, top, versions) = self.find_past(reference).await?;
         let Some(current) = versions.first() else { return Ok((Vec::new(), None)) };
         let text = text.as_deref().map(fold);
-        let search =
-            RemovalSearch { fs: self.fs, current: self.fs.view_of(current)?, top: &top, text: text.as_deref(), limit };
+        let search = RemovalSearch {
+            history: self,
+            current: self.names().view_of(current)?,
+            top: &top,
+            text: text.as_deref(),
+            limit,
+        };
         let (mut batches, mut failure) = match self.trash_batches(current).await {
             Ok(batches) => (batches, None),
             Err(why) => (Vec::new(), Some(why)),
@@ -136,7 +139,7 @@ impl Past<'_> {
             }
         }
         for removed in &mut found {
-            removed.correct_time(&versions, self.fs.trash_period());
+            removed.correct_time(&versions, self.names().trash_period());
         }
         found.sort_by_key(|removed| Reverse(removed.removed_milliseconds));
         found.truncate(limit);
@@ -160,7 +163,7 @@ impl RemovedPath {
 }
 
 struct RemovalSearch<'a> {
-    fs: &'a Fs,
+    history: &'a History,
     current: View,
     top: &'a [String],
     /// The search text, normalised with `fold`.
@@ -172,10 +175,10 @@ impl RemovalSearch<'_> {
     /// Returns the paths that `new` deleted from `versions[0]`. The rest of `versions` are its predecessors, newest
     /// first.
     async fn between(&self, versions: &[Publication], new: &Publication) -> Result<Vec<RemovedPath>> {
-        let Self { fs, top, .. } = *self;
-        let before = fs.view_of(&versions[0])?;
-        let after = fs.view_of(new)?;
-        let [old_nodes, new_nodes] = [&before, &after].map(|view| fs.nodes(view.tree()));
+        let Self { history, top, .. } = *self;
+        let before = history.names().view_of(&versions[0])?;
+        let after = history.names().view_of(new)?;
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| history.trees().nodes(view.tree()));
         let start = PathChange { path: top.to_vec(), old: before.link(top).await?, new: after.link(top).await? };
         let mut comparer = TreeComparer::new(&old_nodes, &new_nodes);
         let mut gone = comparer.list(vec![start], DiffDepth::Topmost).await?;
@@ -187,12 +190,11 @@ impl RemovalSearch<'_> {
             let Some(link) = old else { continue };
             // If a file or link replaced a folder, the folder's contents count as deleted.
             if old_nodes.is_directory(link.cid).await? {
-                let full = fs.past().before_emptying(versions, &path, time).await;
+                let full = history.before_emptying(versions, &path, time).await;
                 if *full != versions[0]
-                    && let Some(link) = fs.link_in(full, &path).await?
+                    && let Some(link) = history.names().link_in(full, &path).await?
                 {
-                    removed
-                        .extend(self.still_absent(&fs.past().former_version(full)?, vec![(path, link)], time).await?);
+                    removed.extend(self.still_absent(&history.former_version(full)?, vec![(path, link)], time).await?);
                 } else {
                     entries.push((path, link));
                 }
@@ -201,7 +203,7 @@ impl RemovalSearch<'_> {
             }
         }
         if !entries.is_empty() {
-            removed.extend(self.still_absent(&fs.past().former_version(&versions[0])?, entries, time).await?);
+            removed.extend(self.still_absent(&history.former_version(&versions[0])?, entries, time).await?);
         }
         for found in &mut removed {
             if !deletes_into_trash(new) || is_scratch(&found.path, found.entry.kind == ContentKind::Directory) {
@@ -212,7 +214,7 @@ impl RemovalSearch<'_> {
     }
 
     async fn in_batch(&self, batch: &TrashBatch) -> Result<Vec<RemovedPath>> {
-        let source = self.fs.past().former_batch(&self.current.tree().head, batch);
+        let source = self.history.former_batch(&self.current.tree().head, batch);
         let entries = batch.entries(self.top).await?;
         let mut removed = self.still_absent(&source, entries, batch.name.removed_milliseconds).await?;
         for found in &mut removed {
@@ -228,8 +230,8 @@ impl RemovalSearch<'_> {
         entries: Vec<(TreePath, ChildLink)>,
         removed_milliseconds: u64,
     ) -> Result<Vec<RemovedPath>> {
-        let Self { fs, top, .. } = *self;
-        let [old_nodes, current_nodes] = [&source.view, &self.current].map(|view| fs.nodes(view.tree()));
+        let Self { history, top, .. } = *self;
+        let [old_nodes, current_nodes] = [&source.view, &self.current].map(|view| history.trees().nodes(view.tree()));
         let mut starts = Vec::new();
         for (path, link) in entries {
             starts.push(PathChange { new: self.current.link(&path).await?, old: Some(link), path });
@@ -257,7 +259,7 @@ impl RemovalSearch<'_> {
                 paths.insert(change.path);
             }
         }
-        let period = u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX);
+        let period = u64::try_from(history.names().trash_period().as_millis()).unwrap_or(u64::MAX);
         let mut removed = Vec::new();
         for path in paths {
             if let Some(mut entry) = source.view.lookup(&source.locate(&path)).await? {

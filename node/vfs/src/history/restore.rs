@@ -8,12 +8,12 @@ use p2p_protocol::{
     dag::FileMetadata,
 };
 
-use super::{Past, removed::FormerTree, rules::batches::BatchKind};
+use super::{History, removed::FormerTree, rules::batches::BatchKind};
 use crate::{
     Result,
     error::FsError,
-    names::database::database_of_log,
-    trees::{EditableTree, TreePath, WhenTaken, join_path},
+    names::{database::database_of_log, opening::EditableTree},
+    trees::{TreePath, WhenTaken, join_path},
     writer::{
         commit::Receipt,
         transaction::{Durability, Transaction},
@@ -38,7 +38,7 @@ struct Restoration {
     paths: HashSet<TreePath>,
 }
 
-impl Past<'_> {
+impl History {
     /// Publishes a new version in which one path is restored from the version in `reference`. A reference to the
     /// current version means the last version that had the path. Returns the receipt, and the reference that was
     /// restored.
@@ -47,7 +47,7 @@ impl Past<'_> {
     /// Fails if that version lacks the path or has a different key, or if a writer has claimed the name.
     #[boxed]
     pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
-        self.fs.refresh(&[reference.to_owned()]).await;
+        self.names().refresh(&[reference.to_owned()]).await;
         let mut planned = Vec::new();
         let restored = self.plan_restore(self.find_path_to_restore(reference).await?, &mut planned).await?;
         Ok((planned.remove(0).transaction.commit(Durability::Copies).await?, restored))
@@ -60,7 +60,7 @@ impl Past<'_> {
     /// If one path is refused, none is restored.
     #[boxed]
     pub async fn restore_paths(&self, references: &[String]) -> Result<Vec<Receipt>> {
-        self.fs.refresh(references).await;
+        self.names().refresh(references).await;
         let mut found = Vec::new();
         for reference in references {
             found.push(self.find_path_to_restore(reference).await?);
@@ -84,19 +84,19 @@ impl Past<'_> {
         if path.is_empty() {
             return Err(FsError::NotRemoved(reference));
         }
-        let head = self.fs.open_version(head)?;
+        let head = self.names().open_version(head)?;
         let shown = join_path(&head.name, &path);
         let entry = then.view.lookup(&then.locate(&path)).await?;
         let entry = entry.ok_or(FsError::NotFound(reference))?;
         let source = then.view.tree();
         let restored = join_path(&then.reference, &path);
-        if head.head.writer_kind() == Some(WriterKind::Sync) && self.fs.check_claim(&head.head, None).is_err() {
+        if head.head.writer_kind() == Some(WriterKind::Sync) && self.names().check_claim(&head.head, None).is_err() {
             let above = path[..path.len() - 1].iter().collect::<std::path::PathBuf>();
-            let folder = self.fs.synced_source(&head.head).map(|source| source.path.join(&above));
-            let machine = self.fs.machine_name(&head.head.publisher);
+            let folder = self.names().synced_source(&head.head).map(|source| source.path.join(&above));
+            let machine = self.names().machine_name(&head.head.publisher);
             return Err(FsError::RestoreIntoFolder { name: head.name, reference: restored, folder, machine });
         }
-        let now = self.fs.view_of(&head.head)?;
+        let now = self.names().view_of(&head.head)?;
         if !replaces && now.link(&path).await?.is_some() {
             return Err(FsError::NotRemoved(shown));
         }
@@ -107,7 +107,7 @@ impl Past<'_> {
         if at == planned.len() {
             planned.push(Restoration {
                 head: head.head.clone(),
-                transaction: self.fs.begin(head)?,
+                transaction: self.writer().begin(head)?,
                 paths: HashSet::new(),
             });
         }
@@ -133,12 +133,12 @@ impl Past<'_> {
             }
             let (metadata, tree, place) = match self.former_folder(&now.tree().name, &then, above).await {
                 Ok(former) => former,
-                Err(why) if why.is_temporary() && !self.fs.is_lost(&why) => return Err(why),
+                Err(why) if why.is_temporary() && !self.trees().is_lost(&why) => return Err(why),
                 Err(_) => continue,
             };
             transaction.set_directory(above, metadata);
             if tree.content_key() == source.content_key()
-                && let Some(link) = self.fs.owner_of_directory(&tree, &place).await?
+                && let Some(link) = self.trees().owner_of_directory(&tree, &place).await?
             {
                 transaction.put_attributes(above, link);
             }
@@ -155,7 +155,7 @@ impl Past<'_> {
             }
             // A restored entry takes nothing from the one that it replaces.
             let target = ready((!exists).then(|| (now.tree().clone(), member.clone())));
-            if let Some(link) = self.fs.attributes_for_other_tree(source, &then.locate(&member), target).await? {
+            if let Some(link) = self.trees().attributes_for_other_tree(source, &then.locate(&member), target).await? {
                 transaction.put_attributes(&member, link);
             }
             paths.insert(member);
@@ -189,11 +189,11 @@ impl Past<'_> {
             let source = self.former_batch(&head, &batch);
             return Ok(PathToRestore { reference: reference.to_owned(), head, path, source, replaces: true });
         }
-        if self.fs.find_version(reference).is_err()
+        if self.names().find_version(reference).is_err()
             && let Some((dropped, path)) = self.find_dropped(reference)?
-            && let Ok(head) = self.fs.follow(&dropped)
+            && let Ok(head) = self.names().follow(&dropped)
             // Skip claimed names: for a one-way folder the error advises `get`, which cannot read a dropped version.
-            && self.fs.check_claim(&head, None).is_ok()
+            && self.names().check_claim(&head, None).is_ok()
         {
             return Ok(PathToRestore {
                 reference: reference.to_owned(),
@@ -204,7 +204,7 @@ impl Past<'_> {
             });
         }
         let (asked, path, versions) = self.find_past(reference).await?;
-        let head = self.fs.follow(&asked)?;
+        let head = self.names().follow(&asked)?;
         let replaces = asked.version_key() != head.version_key();
         let source =
             if replaces { self.former_version(&asked)? } else { self.last_with(&head, &versions, &path).await? };
@@ -215,7 +215,7 @@ impl Past<'_> {
     async fn last_with(&self, head: &Publication, versions: &[Publication], path: &[String]) -> Result<FormerTree> {
         let mut last = None;
         for (at, version) in versions.iter().enumerate() {
-            if self.fs.link_in(version, path).await?.is_some() {
+            if self.names().link_in(version, path).await?.is_some() {
                 let removed_milliseconds = versions[at.saturating_sub(1)].time_milliseconds;
                 last = Some((at, self.before_emptying(&versions[at..], path, removed_milliseconds).await));
                 break;

@@ -9,7 +9,7 @@
 mod files;
 pub(crate) mod text;
 
-use std::{collections::HashSet, future::ready, path::PathBuf};
+use std::{collections::HashSet, future::ready};
 
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
@@ -17,13 +17,16 @@ use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
 use self::files::{RewrittenFile, count_files, has_all, path_hash, rewritten_files};
-use super::is_scratch;
+use super::{History, is_scratch};
 use crate::{
-    Fs, Result,
-    names::notices::FsNotice,
+    Result,
+    names::{
+        notices::{FsNotice, RewriteUndo, VersionMark},
+        opening::EditableTree,
+    },
     records::KeyedByName as _,
-    trees::{EditableTree, TreePath, composed_path},
-    writer::side_effects::is_side_effect,
+    trees::TreePath,
+    writer::{hooks::DriveWrites, side_effects::is_side_effect},
 };
 
 const REWRITES: RecordTable<RewriteRecord> = RecordTable::json(RecordKind::Rewrites);
@@ -44,25 +47,6 @@ const HAND_PAUSE_SECONDS: u64 = 60;
 /// versions, and in as many snapshots.
 const RESTORE_SAMPLE: usize = 8;
 const RESTORE_SOURCES: usize = 64;
-
-/// Identifies a version by number and root, which also matches another machine's snapshot of it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct VersionMark {
-    number: u64,
-    root: String,
-}
-
-/// How a user gets the files of an earlier version back.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs)] // The variants document their fields.
-pub enum RewriteUndo {
-    /// Restore this `reference`. Two-way folders then sync the restored files.
-    Restore { reference: String },
-    /// Run `get` on `reference` into `parent`, which replaces the folder. A restore would not change a one-way folder.
-    Replace { reference: String, parent: PathBuf },
-    /// Run `get` on `reference` to make a separate copy, because `get` cannot replace this one-way folder.
-    Copy { reference: String },
-}
 
 /// The files that this machine, or one of its devices, has rewritten recently. Times are in seconds of running time.
 #[derive(Default, Serialize, Deserialize)]
@@ -110,20 +94,6 @@ impl RewriteRecord {
     }
 }
 
-/// The paths that a drive wrote in a version. The rest of a two-way version may have been merged from other machines.
-pub(crate) struct DriveWrites {
-    pub(crate) device: Option<String>,
-    /// The written paths, in composed Unicode form.
-    pub(crate) paths: HashSet<TreePath>,
-}
-
-impl DriveWrites {
-    fn cover(&self, path: &[String]) -> bool {
-        let path = composed_path(path);
-        (1..=path.len()).any(|end| self.paths.contains(&path[..end]))
-    }
-}
-
 /// Selects a record: whose changes it accumulates, and whether they are rewrites or deletions.
 #[derive(Clone, Copy)]
 struct RewriteTally<'a> {
@@ -133,7 +103,7 @@ struct RewriteTally<'a> {
 
 /// Checks this machine's new versions of one name for mass rewrites.
 pub(crate) struct RewriteWatch<'a> {
-    pub(crate) fs: &'a Fs,
+    pub(crate) history: &'a History,
     pub(crate) name: &'a str,
 }
 
@@ -142,7 +112,7 @@ impl RewriteWatch<'_> {
     /// caller must not hold the name's lock.
     #[boxed]
     pub(crate) async fn examine(&self, heads: &[Publication], new: &Publication, drive: Option<&DriveWrites>) {
-        let volume = self.fs.volume(self.name);
+        let volume = self.history.writer().volume(self.name);
         let _in_order = volume.examining.lock().await;
         // Only log an error: the version is already published, so its commit must not fail.
         if let Err(error) = self.compare(heads, new, drive).await {
@@ -151,9 +121,9 @@ impl RewriteWatch<'_> {
     }
 
     async fn compare(&self, heads: &[Publication], new: &Publication, drive: Option<&DriveWrites>) -> Result<()> {
-        let fs = self.fs;
-        let new = fs.open_version(new.clone())?;
-        let heads = heads.iter().map(|head| fs.open_version(head.clone())).collect::<Result<Vec<_>>>()?;
+        let history = self.history;
+        let new = history.names().open_version(new.clone())?;
+        let heads = heads.iter().map(|head| history.names().open_version(head.clone())).collect::<Result<Vec<_>>>()?;
         // With a different key every file has a different CID, so the versions cannot be compared.
         if heads.iter().any(|head| head.content_key() != new.content_key()) {
             return Ok(());
@@ -161,9 +131,9 @@ impl RewriteWatch<'_> {
         let Some((old, merged)) = heads.split_first() else { return Ok(()) };
         let is_own = |path: &[String]| drive.is_none_or(|drive| drive.cover(path));
         let device = drive.and_then(|drive| drive.device.as_deref());
-        let mut files = rewritten_files(fs, old, merged, &new, ALWAYS_MANY).await;
+        let mut files = rewritten_files(history, old, merged, &new, ALWAYS_MANY).await;
         files.retain(|file| is_own(&file.path));
-        if text::are_still_text(&fs.nodes(old), &fs.nodes(&new), &files).await {
+        if text::are_still_text(&history.trees().nodes(old), &history.trees().nodes(&new), &files).await {
             files.clear();
         }
         let paths = files.iter().map(|file| path_hash(&file.path)).collect();
@@ -173,7 +143,7 @@ impl RewriteWatch<'_> {
         if device.is_none() {
             return Ok(());
         }
-        let mut deleted = fs.past().count_deleted(&old.head, &new.head).await?;
+        let mut deleted = history.count_deleted(&old.head, &new.head).await?;
         deleted.retain(|(path, count)| is_own(path) && !is_scratch(path, *count > 1) && !is_side_effect(path));
         let each_file = |(path, count): &(TreePath, u64)| {
             let hash = path_hash(path);
@@ -191,11 +161,11 @@ impl RewriteWatch<'_> {
         mut paths: Vec<u32>,
         is_restore: impl Future<Output = bool>,
     ) -> Result<()> {
-        let fs = self.fs;
-        let now = fs.now();
+        let history = self.history;
+        let now = history.names().now();
         let author = tally.device.map(|device| blake3::hash(format!("{}{device}", tally.are_deleted).as_bytes()));
         let key = REWRITES.key(self.name, author.as_ref().map_or(&[], |hash| &hash.as_bytes()[..8]));
-        let mut record = REWRITES.get_readable(&fs.deps.store, &key)?.unwrap_or_default();
+        let mut record = REWRITES.get_readable(&history.deps.store, &key)?.unwrap_or_default();
         record.expire(now);
         let is_by_hand = paths.len() <= HAND_FILES;
         let mut known: HashSet<_> = record.paths().collect();
@@ -216,13 +186,13 @@ impl RewriteWatch<'_> {
             record.steps.push(RewriteStep { at: now, before, paths });
             if is_many {
                 // Report ongoing rewriting only once, because only the first notice names an undamaged version.
-                if record.reported_at.is_none() || fs.count_rewrite_notices(self.name)? == 0 {
+                if record.reported_at.is_none() || history.names().count_rewrite_notices(self.name)? == 0 {
                     self.report(tally, record.start(), known.len() as u64).await?;
                 }
                 record = RewriteRecord { reported_at: Some(now), ..RewriteRecord::default() };
             }
         }
-        Ok(fs.deps.store.put_record(key, REWRITES.encode(&record)).await?)
+        Ok(history.deps.store.put_record(key, REWRITES.encode(&record)).await?)
     }
 
     async fn is_many(&self, rewritten: usize, folder: &EditableTree, record: &mut RewriteRecord) -> Result<bool> {
@@ -232,7 +202,7 @@ impl RewriteWatch<'_> {
         let largest_folder = rewritten * SHARE;
         if record.counted <= largest_folder {
             // Count twice as far as needed, so that the next versions need not count again.
-            record.counted = count_files(self.fs, folder, 2 * largest_folder).await?;
+            record.counted = count_files(self.history, folder, 2 * largest_folder).await?;
         }
         Ok(record.counted <= largest_folder)
     }
@@ -240,14 +210,14 @@ impl RewriteWatch<'_> {
     /// Returns whether a sample of the rewritten `files` of `new` matches an earlier version, which indicates a
     /// restore.
     async fn is_restore(&self, files: &[RewrittenFile], new: &EditableTree) -> bool {
-        let shared = self.fs.writable(self.name);
+        let shared = self.history.names().writable(self.name);
         let Some(line) = shared.timeline_of(&new.head) else { return false };
         let sample: Vec<_> = files.iter().step_by(files.len().div_ceil(RESTORE_SAMPLE)).collect();
         let mut sources: Vec<_> = line.versions().iter().take(RESTORE_SOURCES).cloned().collect();
-        sources.extend(self.fs.snapshots(line).into_iter().take(RESTORE_SOURCES));
+        sources.extend(self.history.names().snapshots(line).into_iter().take(RESTORE_SOURCES));
         sources.retain(|source| source.is_content() && source.version < new.head.version);
         for source in sources {
-            if has_all(self.fs, &source, &sample).await.unwrap_or(false) {
+            if has_all(self.history, &source, &sample).await.unwrap_or(false) {
                 return true;
             }
         }
@@ -255,9 +225,9 @@ impl RewriteWatch<'_> {
     }
 
     async fn report(&self, tally: RewriteTally<'_>, before: VersionMark, files: u64) -> Result<()> {
-        let fs = self.fs;
+        let history = self.history;
         let version = self.find(&before);
-        let machine = fs.machine_name(&fs.local());
+        let machine = history.names().machine_name(&history.names().local());
         let notice = FsNotice::Rewritten {
             name: self.name.to_owned(),
             machine,
@@ -267,12 +237,12 @@ impl RewriteWatch<'_> {
             are_deleted: tally.are_deleted,
             undo: None,
         };
-        fs.give_notice(notice).await?;
+        history.names().give_notice(notice).await?;
         // Keep the undamaged version: versions are pruned after a day, and the user may not see the notice that soon.
         if let Some(version) = version {
-            let volume = fs.volume(self.name);
+            let volume = history.writer().volume(self.name);
             let _publisher = volume.publisher.lock().await;
-            if let Err(error) = fs.past().keep_for_trash_period(self.name, &version).await {
+            if let Err(error) = history.keep_for_trash_period(self.name, &version).await {
                 tracing::warn!(%error, "the last version before many files were rewritten may be kept for only a day");
             }
         }
@@ -280,8 +250,8 @@ impl RewriteWatch<'_> {
     }
 
     fn find(&self, mark: &VersionMark) -> Option<Publication> {
-        let shared = self.fs.writable(self.name);
-        let snapshots = shared.timelines().iter().flat_map(|line| self.fs.snapshots(line));
+        let shared = self.history.names().writable(self.name);
+        let snapshots = shared.timelines().iter().flat_map(|line| self.history.names().snapshots(line));
         let mut all = shared.versions().cloned().chain(snapshots);
         all.find(|old| old.version == mark.number && old.is_content() && old.root.to_string() == mark.root)
     }
@@ -290,12 +260,13 @@ impl RewriteWatch<'_> {
     /// the version may have been pruned.
     pub(crate) fn undo(&self, before: &VersionMark) -> Option<RewriteUndo> {
         let version = self.find(before)?;
-        let reference = self.fs.numbered_reference(&version);
-        let shared = self.fs.writable(self.name);
-        let source = shared.active().flat_map(|line| line.heads()).find_map(|head| self.fs.synced_source(head));
+        let reference = self.history.names().numbered_reference(&version);
+        let shared = self.history.names().writable(self.name);
+        let source =
+            shared.active().flat_map(|line| line.heads()).find_map(|head| self.history.names().synced_source(head));
         let Some(folder) = source.map(|source| source.path) else { return Some(RewriteUndo::Restore { reference }) };
         // `get` names its output folder after the name, and refuses to replace a folder that holds the data directory.
-        let is_replaceable = folder.ends_with(self.name) && !self.fs.deps.scratch.starts_with(&folder);
+        let is_replaceable = folder.ends_with(self.name) && !self.history.deps.scratch.starts_with(&folder);
         Some(match folder.parent() {
             Some(parent) if is_replaceable => RewriteUndo::Replace { reference, parent: parent.to_owned() },
             _ => RewriteUndo::Copy { reference },

@@ -20,19 +20,18 @@ use p2p_protocol::{
 };
 
 use super::{
-    Past,
+    History, is_scratch,
     rules::{
         batches::{BatchKind, BatchName, TrashEntry},
-        periods::RetentionRule,
-        trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash, is_scratch},
+        trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash},
     },
 };
 use crate::{
     Result,
-    names::view::View,
+    names::{opening::EditableTree, view::View},
     records::KeyedByName as _,
-    trees::{EditableTree, TreePath},
-    writer::commit::CopyWait,
+    trees::{CopyWait, TreePath},
+    writer::hooks::RetentionRule,
 };
 
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
@@ -49,12 +48,12 @@ fn contents(line: &Timeline) -> impl DoubleEndedIterator<Item = &Publication> {
     line.versions().iter().filter(|version| version.is_content())
 }
 
-impl Past<'_> {
+impl History {
     /// Moves deleted files to the trash in preparation for pruning `line` to `keep` versions. Returns how many versions
     /// must be kept, which exceeds `keep` if the files cannot be linked now. The caller holds the name's lock.
     #[boxed]
     pub(crate) async fn keep_deleted(&self, line: &Timeline, keep: u64, wait: CopyWait) -> Result<u64> {
-        let trash_seconds = self.fs.deps.trash_period.as_secs();
+        let trash_seconds = self.deps.trash_period.as_secs();
         let safe = keep.min(CROWDED_VERSIONS);
         if trash_seconds == 0 || line.versions().len() as u64 <= safe {
             return Ok(keep);
@@ -62,13 +61,13 @@ impl Past<'_> {
         let mut record = self.trash_record(line.current())?;
         let sources = Vec::from_iter(contents(line).map(|version| TrashSource {
             number: version.version,
-            is_own: version.publisher == self.fs.local(),
+            is_own: version.publisher == self.names().local(),
             deletes_into_trash: deletes_into_trash(version),
         }));
         if record.versions_needed(&sources) <= safe {
             return Ok(keep);
         }
-        let now = self.fs.now();
+        let now = self.names().now();
         let retry_delay = self.check_interval().min(MAX_RETRY_DELAY.as_secs());
         if record.begin_try(now, retry_delay, trash_seconds) {
             if let Err(error) = self.link_deleted(line, &mut record, 0, wait).await {
@@ -97,7 +96,7 @@ impl Past<'_> {
         let mut entries = Vec::new();
         let mut handovers = Vec::new();
         for (at, old) in versions.iter().enumerate().rev() {
-            if old.publisher != self.fs.local() || old.version <= examined {
+            if old.publisher != self.names().local() || old.version <= examined {
                 continue;
             }
             // `old` is a head. Pruning never goes past a head, so the later versions can wait too.
@@ -120,11 +119,11 @@ impl Past<'_> {
     /// Returns the entries that `next` deleted from `versions[0]`. The rest of `versions` are its predecessors, newest
     /// first.
     async fn entries_for_trash(&self, versions: &[Publication], next: &Publication) -> Result<Vec<TrashEntry>> {
-        let last = self.fs.open_version(versions[0].clone())?;
-        let nodes = self.fs.nodes(&last);
-        let last_attributes = View::of_attributes(self.fs, last);
+        let last = self.names().open_version(versions[0].clone())?;
+        let nodes = self.trees().nodes(&last);
+        let last_attributes = View::of_attributes(self.names(), last);
         let removed_milliseconds = next.time_milliseconds;
-        let since = self.fs.now();
+        let since = self.names().now();
         let mut entries = Vec::new();
         for deletion in self.deletions(&versions[0], next).await? {
             let path = deletion.path;
@@ -139,8 +138,8 @@ impl Past<'_> {
             let mut link = deletion.link;
             let mut attribute_view = last_attributes.clone();
             if *source != versions[0] {
-                link = self.fs.link_in(source, &path).await?.unwrap_or(link);
-                attribute_view = View::of_attributes(self.fs, self.fs.open_version(source.clone())?);
+                link = self.names().link_in(source, &path).await?.unwrap_or(link);
+                attribute_view = View::of_attributes(self.names(), self.names().open_version(source.clone())?);
             } else if deletion.files == 0 {
                 continue;
             }
@@ -164,7 +163,7 @@ impl Past<'_> {
     /// name's lock.
     #[boxed]
     pub(super) async fn keep_in_trash(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
-        let view = View::of(self.fs, tree.clone());
+        let view = View::of(self.names(), tree.clone());
         let mut entries = Vec::new();
         for (path, _) in gone {
             entries.extend(self.replaced_entries(&view, path, now_milliseconds(), BatchKind::CrowdedOut).await?);
@@ -175,7 +174,7 @@ impl Past<'_> {
     /// Links into the trash the files deleted at or after the Unix time `milliseconds`, because a user is about to drop
     /// the versions from before then. The caller holds the name's lock.
     pub(super) async fn keep_deleted_since(&self, line: &Timeline, milliseconds: u64) -> Result<()> {
-        if self.fs.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
+        if self.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
             return Ok(());
         }
         let mut record = self.trash_record(line.current())?;
@@ -207,14 +206,14 @@ impl Past<'_> {
     /// Ensures that this machine's trash trees of a name will expire, even if their local record was lost.
     pub(crate) async fn watch_trash(&self, current: &Publication) -> Result<()> {
         let name = current.name.as_deref().unwrap_or_default();
-        if self.fs.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.fs.local()) {
+        if self.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.names().local()) {
             return Ok(());
         }
-        let volume = self.fs.volume(name);
+        let volume = self.writer().volume(name);
         let _publisher = volume.publisher.lock().await;
         let record = self.trash_record(current)?;
         if record.oldest.is_none() {
-            self.expire_batches(current, record, self.fs.now()).await?;
+            self.expire_batches(current, record, self.names().now()).await?;
         }
         Ok(())
     }
@@ -223,15 +222,15 @@ impl Past<'_> {
     #[boxed]
     pub(crate) async fn expire_deleted(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
-        for (_, record) in DELETED.readable_of(&self.fs.deps.store, None)? {
+        for (_, record) in DELETED.readable_of(&self.deps.store, None)? {
             worst.note(self.expire_if_due(&record).await);
             if let Some(failure) = record.failure
-                && self.fs.now().abs_diff(failure.last_try) > self.fs.deps.trash_period.as_secs()
-                && self.last_add(&self.fs.writable(&record.name)).is_some()
+                && self.names().now().abs_diff(failure.last_try) > self.deps.trash_period.as_secs()
+                && self.last_add(&self.names().writable(&record.name)).is_some()
             {
-                let due = failure.last_try.saturating_add(self.fs.deps.trash_period.as_secs());
-                worst.note(match self.fs.informed_until(&record.name, due).await {
-                    Ok(_) => self.prune_after(&record.name, failure).await.map_err(|error| self.fs.setback(error)),
+                let due = failure.last_try.saturating_add(self.deps.trash_period.as_secs());
+                worst.note(match self.names().informed_until(&record.name, due).await {
+                    Ok(_) => self.prune_after(&record.name, failure).await.map_err(|error| self.names().setback(error)),
                     Err(setback) => Err(setback),
                 });
             }
@@ -242,8 +241,8 @@ impl Past<'_> {
     /// Returns this machine's newest version and its timeline, if it is retained by count. Versions under the timed
     /// rule are pruned when a period ends instead.
     fn last_add<'a>(&self, shared: &'a SharedName) -> Option<(&'a Timeline, &'a Publication)> {
-        let line = shared.timeline_by(&self.fs.local())?;
-        let newest = line.newest_by(&self.fs.local())?;
+        let line = shared.timeline_by(&self.names().local())?;
+        let newest = line.newest_by(&self.names().local())?;
         let rule = RetentionRule::of(newest.writer_kind(), newest.terms().is_edit);
         (rule == RetentionRule::Counted).then_some((line, newest))
     }
@@ -252,17 +251,17 @@ impl Past<'_> {
     /// add, which may never come.
     #[boxed]
     async fn prune_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
-        let volume = self.fs.volume(name);
+        let volume = self.writer().volume(name);
         let _publisher = volume.publisher.lock().await;
-        let shared = self.fs.writable(name);
+        let shared = self.names().writable(name);
         let Some((line, newest)) = self.last_add(&shared) else { return Ok(()) };
-        let policy = newest.terms().policy.stronger(self.policy_of(line));
+        let policy = newest.terms().policy.stronger(self.names().policy_of(line));
         // The count includes a new version, but none is published here, so one more version stays than after an add.
         let keep = self
             .retain(name, Some(line), RetentionRule::Counted, policy, newest.time_milliseconds, CopyWait::default())
             .await?;
         if keep > 0 {
-            self.fs.deps.catalogue.prune(name, keep).await?;
+            self.deps.catalogue.prune(name, keep).await?;
         }
         // The failure is still recorded if no version was left to examine.
         let record = self.trash_record(newest)?;
@@ -274,26 +273,26 @@ impl Past<'_> {
 
     async fn expire_if_due(&self, seen: &TrashRecord) -> Result<(), Setback> {
         let name = &seen.name;
-        if seen.oldest.is_none() && self.fs.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
-            self.fs.deps.store.remove_record(DELETED.key(name, &[])).await?;
+        if seen.oldest.is_none() && self.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
+            self.deps.store.remove_record(DELETED.key(name, &[])).await?;
         }
-        let Some(due) = seen.due_since(self.fs.now(), self.fs.deps.trash_period.as_secs()) else { return Ok(()) };
-        let time = self.fs.informed_until(name, due).await?;
-        self.expire_deleted_of(name, time).await.map_err(|error| self.fs.setback(error))
+        let Some(due) = seen.due_since(self.names().now(), self.deps.trash_period.as_secs()) else { return Ok(()) };
+        let time = self.names().informed_until(name, due).await?;
+        self.expire_deleted_of(name, time).await.map_err(|error| self.names().setback(error))
     }
 
     async fn expire_deleted_of(&self, name: &str, time: u64) -> Result<()> {
-        let volume = self.fs.volume(name);
+        let volume = self.writer().volume(name);
         let _publisher = volume.publisher.lock().await;
-        let shared = self.fs.writable(name);
-        match shared.timeline_by(&self.fs.local()).or(shared.timelines().first()).map(Timeline::current) {
+        let shared = self.names().writable(name);
+        match shared.timeline_by(&self.names().local()).or(shared.timelines().first()).map(Timeline::current) {
             Some(current) => self.expire_batches(current, self.trash_record(current)?, time).await,
             None => Ok(()),
         }
     }
 
     async fn expire_batches(&self, current: &Publication, mut record: TrashRecord, time: u64) -> Result<()> {
-        let ended_before = time.saturating_sub(self.fs.deps.trash_period.as_secs());
+        let ended_before = time.saturating_sub(self.deps.trash_period.as_secs());
         let is_over = move |batch: &BatchName| batch.since < ended_before;
         record.oldest = self.change_trash(current, Vec::new(), &is_over, CopyWait::default()).await?;
         Ok(self.save_trash_record(&record).await?)
@@ -301,11 +300,11 @@ impl Past<'_> {
 
     fn trash_record(&self, version: &Publication) -> Result<TrashRecord, StoreError> {
         let name = version.name.clone().unwrap_or_default();
-        let saved = DELETED.readable_of(&self.fs.deps.store, Some(&name))?.pop();
+        let saved = DELETED.readable_of(&self.deps.store, Some(&name))?.pop();
         Ok(saved.map_or_else(|| TrashRecord { name, ..TrashRecord::default() }, |(_, record)| record))
     }
 
     async fn save_trash_record(&self, record: &TrashRecord) -> Result<(), StoreError> {
-        self.fs.deps.store.put_record(DELETED.key(&record.name, &[]), DELETED.encode(record)).await
+        self.deps.store.put_record(DELETED.key(&record.name, &[]), DELETED.encode(record)).await
     }
 }

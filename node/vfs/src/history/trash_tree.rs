@@ -12,6 +12,7 @@
 use std::{cmp::Reverse, collections::HashSet};
 
 use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
+use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
@@ -21,14 +22,13 @@ use p2p_protocol::{
 };
 
 use super::{
-    Past,
+    History,
     rules::batches::{BatchName, TrashEntry, plan_edits},
 };
 use crate::{
     Result,
-    names::view::View,
-    trees::{EditableTree, StoredTree, TreeEdit, TreePath, join_path},
-    writer::commit::CopyWait,
+    names::{opening::EditableTree, view::View},
+    trees::{CopyWait, OpenTree, StoredTree, TreeEdit, TreePath, join_path},
 };
 
 /// Entries that were deleted or replaced together.
@@ -64,16 +64,23 @@ impl TrashBatch {
     }
 }
 
-impl Past<'_> {
+impl History {
+    /// Publishes pending writes as [`Writer::prepare_read`] does, and returns the
+    /// [readable form](Self::readable_reference) of `reference`.
+    pub(crate) async fn prepare_reference(&self, reference: &str, fresh: bool) -> Result<String, ReadError> {
+        self.writer().prepare_read(reference, fresh).await?;
+        Ok(self.readable_reference(reference).await)
+    }
+
     pub(super) async fn batches_in(&self, tree: &Publication) -> Result<Vec<TrashBatch>> {
-        let view = self.fs.view_of(tree)?;
+        let view = self.names().view_of(tree)?;
         let names = view.links(&[]).await?.into_iter().filter_map(|(name, _)| BatchName::parse(&name));
         Ok(names.map(|name| TrashBatch { name, view: view.clone(), dropped_until: None }).collect())
     }
 
     /// Returns each batch of `tree` as a single entry, to be linked into another trash tree.
     pub(crate) async fn batches_as_entries(&self, tree: &Publication) -> Result<Vec<TrashEntry>> {
-        let attribute_view = View::of_attributes(self.fs, self.fs.open_version(tree.clone())?);
+        let attribute_view = View::of_attributes(self.names(), self.names().open_version(tree.clone())?);
         let mut entries = Vec::new();
         for batch in self.batches_in(tree).await? {
             let directory = batch.name.locate(&[]);
@@ -83,7 +90,7 @@ impl Past<'_> {
                 None => None,
             };
             // Another machine's running time is meaningless here, so its batches start a new trash period.
-            let since = if self.fs.deps.catalogue.is_own_trash_tree(tree) { batch.name.since } else { self.fs.now() };
+            let since = if self.deps.catalogue.is_own_trash_tree(tree) { batch.name.since } else { self.names().now() };
             let batch = BatchName { since, ..batch.name };
             entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
         }
@@ -93,14 +100,14 @@ impl Past<'_> {
     /// Returns the trash trees that may have files of the timeline of `version`.
     pub(super) fn trash_trees_of(&self, version: &Publication) -> Vec<Publication> {
         let Some(name) = &version.name else { return Vec::new() };
-        let mut trees = self.fs.deps.catalogue.trash_trees(name);
+        let mut trees = self.deps.catalogue.trash_trees(name);
         if trees.is_empty() {
             return trees;
         }
-        let shared = self.fs.named(name);
+        let shared = self.names().named(name);
         trees.retain(|tree| match shared.timeline_by(&tree.publisher) {
             Some(line) => line.includes(version),
-            None => self.fs.shares_names(),
+            None => self.names().shares_names(),
         });
         trees
     }
@@ -118,7 +125,7 @@ impl Past<'_> {
                 batches.push(TrashBatch { dropped_until: Some(dropped.until_milliseconds), ..batch });
             }
         }
-        let grant = version.name.as_deref().and_then(|name| self.fs.grant_for(name));
+        let grant = version.name.as_deref().and_then(|name| self.names().grant_for(name));
         batches.retain(|batch| grant.is_none_or(|grant| grant.shows_number(batch.name.version)));
         batches.sort_by_key(|batch| Reverse(batch.name.version));
         Ok(batches)
@@ -140,15 +147,16 @@ impl Past<'_> {
     /// path.
     #[boxed]
     pub(crate) async fn find_in_trash(&self, reference: &str) -> Option<(Publication, TrashBatch, TreePath)> {
-        let asked = self.fs.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
+        let asked = self.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
         // Check that the retained version has the path, because after a rename a different version may have that
         // number.
-        if let Ok((retained, path)) = self.fs.find_version(reference)
-            && (self.trash_trees_of(&retained).is_empty() || self.fs.link_in(&retained, &path).await.ok()?.is_some())
+        if let Ok((retained, path)) = self.names().find_version(reference)
+            && (self.trash_trees_of(&retained).is_empty()
+                || self.names().link_in(&retained, &path).await.ok()?.is_some())
         {
             return None;
         }
-        for line in self.fs.named(&asked.name).active() {
+        for line in self.names().named(&asked.name).active() {
             if asked.machine.is_some_and(|machine| line.by(machine).next().is_none()) {
                 continue;
             }
@@ -176,7 +184,8 @@ impl Past<'_> {
     fn batch_reference(&self, batch: &TrashBatch) -> String {
         let tree = &batch.view.tree().head;
         // A dropped tree is not in the catalogue.
-        let root = if batch.dropped_until.is_some() { tree.root.to_string() } else { self.fs.exact_reference(tree) };
+        let root =
+            if batch.dropped_until.is_some() { tree.root.to_string() } else { self.names().exact_reference(tree) };
         format!("{root}/{}", batch.name)
     }
 
@@ -191,12 +200,12 @@ impl Past<'_> {
         wait: CopyWait,
     ) -> Result<Option<u64>> {
         let name = current.name.as_deref().unwrap_or_default();
-        let mut trees = self.fs.deps.catalogue.trash_trees(name);
-        trees.retain(|tree| tree.publisher == self.fs.local());
-        let adopted = Vec::from_iter(trees.extract_if(.., |tree| !self.fs.deps.catalogue.is_own_trash_tree(tree)));
+        let mut trees = self.deps.catalogue.trash_trees(name);
+        trees.retain(|tree| tree.publisher == self.names().local());
+        let adopted = Vec::from_iter(trees.extract_if(.., |tree| !self.deps.catalogue.is_own_trash_tree(tree)));
         for tree in &adopted {
             match self.batches_as_entries(tree).await {
-                Err(why) if self.fs.is_lost(&why) => {}
+                Err(why) if self.trees().is_lost(&why) => {}
                 batches => entries.extend(batches?),
             }
         }
@@ -217,7 +226,7 @@ impl Past<'_> {
             };
             let (old, batches) = match batches {
                 // A tree whose root is lost is useless. Replace it, so that files deleted later can still be kept.
-                Err(why) if self.fs.is_lost(&why) => {
+                Err(why) if self.trees().is_lost(&why) => {
                     is_changed = true;
                     (None, Vec::new())
                 }
@@ -225,7 +234,7 @@ impl Past<'_> {
             };
             let new = entries.iter().filter(|entry| entry.wrapped_key == key).collect();
             let names = Vec::from_iter(batches.iter().map(|batch| batch.name));
-            let (edits, oldest) = plan_edits(&names, new, over, self.fs.now());
+            let (edits, oldest) = plan_edits(&names, new, over, self.names().now());
             is_changed |= !edits.is_empty();
             let Some(oldest) = oldest else { continue };
             starts.push(oldest);
@@ -235,7 +244,7 @@ impl Past<'_> {
             });
         }
         if is_changed {
-            self.fs.deps.catalogue.set_trash_trees(name, drafts).await?;
+            self.deps.catalogue.set_trash_trees(name, drafts).await?;
         }
         Ok(starts.into_iter().min())
     }
@@ -249,18 +258,18 @@ impl Past<'_> {
         wait: CopyWait,
     ) -> Result<PublicationDraft> {
         let name = trash_tree_name(current.name.as_deref().unwrap_or_default());
-        let old = old.map(|old| self.fs.open_version(old.clone())).transpose()?;
-        let key = wrapped_key.and_then(|wrapped| self.fs.unwrap_key(&wrapped)).map(|root| root.key);
-        let nodes = self.fs.new_nodes(&name, current.replicas, key);
+        let old = old.map(|old| self.names().open_version(old.clone())).transpose()?;
+        let key = wrapped_key.and_then(|wrapped| self.trees().unwrap_key(&wrapped)).map(|root| root.key);
+        let nodes = self.trees().new_nodes(&name, current.replicas, key);
         let start = old.as_ref().map(EditableTree::roots);
-        let (nodes, roots) = self.fs.edit_tree(nodes, start, edits).await?;
-        let job = self.fs.begin_job(wait.replication(current.replicas)).await?;
+        let (nodes, roots) = self.trees().edit_tree(nodes, start, edits).await?;
+        let job = self.trees().begin_job(wait.replication(current.replicas)).await?;
         // Use the reserved space: no version is pruned until this tree is stored, so a full store could otherwise never
         // be emptied.
         job.allow_reserve();
         // The files are still in live versions, so only the new directories need copies.
         let StoredTree { listing, chunks, size } =
-            self.fs.store_tree(&nodes, old.as_ref(), roots, (&job, true)).await?;
+            self.trees().store_tree(&nodes, old.as_ref().map(|old| old as _), roots, (&job, true)).await?;
         job.finish().await?;
         Ok(PublicationDraft {
             root: nodes.stored(roots.content, 0).0,

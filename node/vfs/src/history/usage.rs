@@ -20,10 +20,10 @@ use p2p_protocol::{
     manifest::ManifestRef,
 };
 
-use super::Past;
+use super::History;
 use crate::{
-    Fs, Result,
-    features::replica_count::list_versions,
+    Result,
+    names::listed_chunks::list_versions,
     trees::{DraftNodes, take_moves},
 };
 
@@ -66,11 +66,11 @@ fn count_once(seen: &Mutex<HashSet<[u8; 8]>>, cid: Cid, bytes: u32) -> u64 {
 
 impl ChunkTally {
     /// Returns the bytes of those chunks of the `versions` that were not counted before.
-    pub(crate) async fn add_versions(&mut self, fs: &Fs, versions: &[Publication]) -> u64 {
+    pub(crate) async fn add_versions(&mut self, history: &History, versions: &[Publication]) -> u64 {
         let versions = Vec::from_iter(versions.iter().filter(|version| !version.removed));
         let bytes = AtomicU64::new(0);
         let job_for =
-            |version: &Publication| fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
+            |version: &Publication| history.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
         let count = |_, chunks: Vec<ChunkRef>| {
             let new = chunks.iter().map(|chunk| count_once(&self.seen, chunk.cid, chunk.length));
             bytes.fetch_add(new.sum(), Ordering::Relaxed);
@@ -81,13 +81,14 @@ impl ChunkTally {
     }
 
     /// Counts the entries that `snapshot` has and `current` lacks, and returns the bytes that were not counted before.
-    async fn add_deleted(&self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
-        let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
-        let mut changes = fs.topmost_changes(&old, &new).await?;
+    async fn add_deleted(&self, history: &History, snapshot: &Publication, current: &Publication) -> Result<u64> {
+        let (old, new) =
+            (history.names().open_version(snapshot.clone())?, history.names().open_version(current.clone())?);
+        let mut changes = history.trees().topmost_changes(&old, &new).await?;
         take_moves(&mut changes);
         let deleted: Vec<_> =
             changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old).collect();
-        self.add_links(&fs.nodes(&old), deleted).await
+        self.add_links(&history.trees().nodes(&old), deleted).await
     }
 
     /// Counts these files and folders, and returns the bytes that were not counted before.
@@ -106,7 +107,7 @@ impl ChunkTally {
     }
 }
 
-impl Past<'_> {
+impl History {
     /// Returns the current version of the name in `reference`, or of everything that uses space. A name in the trash is
     /// represented by its trash marker.
     ///
@@ -115,13 +116,18 @@ impl Past<'_> {
     #[boxed]
     pub async fn space_takers(&self, reference: Option<String>) -> Result<Vec<Publication>> {
         if let Some(reference) = reference {
-            let newest =
-                self.fs.history(&reference).await?.into_iter().next().ok_or(ReadError::UnknownName(reference))?;
-            let shared = self.fs.deps.catalogue.shared(&newest.subject());
+            let newest = self
+                .writer()
+                .list_versions(&reference)
+                .await?
+                .into_iter()
+                .next()
+                .ok_or(ReadError::UnknownName(reference))?;
+            let shared = self.deps.catalogue.shared(&newest.subject());
             return Ok(Vec::from_iter(shared.timeline_of(&newest).map(|line| line.current().clone())));
         }
-        let mut all: Vec<_> = futures::TryStreamExt::try_collect(self.fs.names().await).await?;
-        all.extend(self.fs.trashed().await.iter().map(|line| line.current().clone()));
+        let mut all: Vec<_> = futures::TryStreamExt::try_collect(self.writer().list_names().await).await?;
+        all.extend(self.names().trashed().await.iter().map(|line| line.current().clone()));
         Ok(all)
     }
 
@@ -133,9 +139,9 @@ impl Past<'_> {
     pub async fn unshared_bytes(&self) -> Result<u64> {
         let mut bytes = 0_u64;
         for current in self.space_takers(None).await? {
-            let shared = self.fs.deps.catalogue.shared(&current.subject());
+            let shared = self.deps.catalogue.shared(&current.subject());
             let Some(line) = shared.timeline_of(&current) else { continue };
-            let (periodic, deletions) = self.fs.deps.catalogue.snapshots_by_purpose(line);
+            let (periodic, deletions) = self.deps.catalogue.snapshots_by_purpose(line);
             let trash_trees = self.trash_trees_of(&current);
             let mut roots = HashSet::new();
             for version in [line.versions(), &periodic, &deletions, &trash_trees].into_iter().flatten() {
@@ -151,24 +157,23 @@ impl Past<'_> {
     /// Returns the space that the timeline of `version` uses. Cancel-safe.
     #[boxed]
     pub async fn usage(&self, version: Publication) -> NameUsage {
-        let shared = self.fs.deps.catalogue.shared(&version.subject());
+        let shared = self.deps.catalogue.shared(&version.subject());
         let (mut tally, line) = (ChunkTally::default(), shared.timeline_of(&version));
-        let (periodic, deletions) =
-            line.map(|line| self.fs.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
+        let (periodic, deletions) = line.map(|line| self.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
         let earlier = [line.map_or(&[][..], Timeline::versions), &periodic].concat();
         let mut usage = NameUsage { version, current: 0, trash: 0, versions: 0, is_incomplete: false };
         let trash_trees = self.trash_trees_of(&usage.version);
         if usage.version.is_content() {
-            usage.current = tally.add_versions(self.fs, std::slice::from_ref(&usage.version)).await;
-            usage.trash = tally.add_versions(self.fs, &trash_trees).await;
+            usage.current = tally.add_versions(self, std::slice::from_ref(&usage.version)).await;
+            usage.trash = tally.add_versions(self, &trash_trees).await;
             for snapshots in deletions.chunks(CONCURRENT_READS) {
-                let counts = snapshots.iter().map(|snapshot| tally.add_deleted(self.fs, snapshot, &usage.version));
+                let counts = snapshots.iter().map(|snapshot| tally.add_deleted(self, snapshot, &usage.version));
                 // If the comparison fails, the deleted files are counted under `versions` instead.
                 usage.trash += join_all(counts).await.into_iter().flatten().sum::<u64>();
             }
-            usage.versions = tally.add_versions(self.fs, &[earlier, deletions].concat()).await;
+            usage.versions = tally.add_versions(self, &[earlier, deletions].concat()).await;
         } else {
-            usage.trash = tally.add_versions(self.fs, &[earlier, deletions, trash_trees].concat()).await;
+            usage.trash = tally.add_versions(self, &[earlier, deletions, trash_trees].concat()).await;
         }
         NameUsage { is_incomplete: tally.is_incomplete, ..usage }
     }

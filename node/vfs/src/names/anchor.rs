@@ -4,20 +4,16 @@
 //! and its descendants, and never an unrelated object that reuses the name. [`review`] decides whether the object is
 //! still in its place, and [`trail`] follows it from one version to the next.
 
-use p2p_node_content::inspect::ReadError;
-use p2p_node_util::{boxed, plain_text::composed};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
-    PeerId,
+    Cid, PeerId,
     catalogue::{Publication, Timeline},
 };
 use serde::{Deserialize, Serialize};
 
-use super::view::ViewedEntry;
-use crate::{
-    Fs, Result,
-    features::grants::review::GrantState,
-    trees::{TreePath, join_path},
-};
+use super::Names;
+use crate::{Result, trees::TreePath};
 
 /// A path in one timeline of a name, or in unnamed content (`SPEC.md`, "Share links").
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
@@ -47,7 +43,7 @@ pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
     origins.map(|origin| format!("{:016x}/{}", u64::from_be_bytes(origin.founder.0), origin.generation))
 }
 
-pub(crate) fn origins_of<'a>(lines: impl IntoIterator<Item = &'a Timeline>) -> Vec<String> {
+fn origins_of<'a>(lines: impl IntoIterator<Item = &'a Timeline>) -> Vec<String> {
     let mut all = Vec::from_iter(lines.into_iter().flat_map(Timeline::versions).flat_map(origins));
     all.sort_unstable();
     all.dedup();
@@ -139,6 +135,26 @@ impl PathAnchor {
         line.versions().iter().any(|version| is_related(version) && self.precedes(version))
     }
 
+    /// Returns this anchor for `path`. With a `root`, it is fixed to that version.
+    pub(crate) fn narrowed(self, root: Option<Cid>, path: TreePath) -> Self {
+        Self { root: root.map(|root| root.to_string()), path, ..self }
+    }
+
+    /// Returns this anchor as it is once its grant has ended.
+    pub(crate) fn ended(&self) -> Self {
+        Self { ended: true, ..self.clone() }
+    }
+
+    /// Returns this anchor with the origins of `line`.
+    pub(crate) fn in_timeline(self, line: &Timeline) -> Self {
+        Self { origins: origins_of([line]), ..self }
+    }
+
+    /// Returns this anchor for all versions from the number `since` on, whoever has published them.
+    pub(crate) fn starting_at_number(self, since: u64) -> Self {
+        Self { since, by: None, ..self }
+    }
+
     /// Returns this anchor with `version` as the first version that it shows.
     pub(crate) fn starting_at(self, version: &Publication) -> Self {
         let by = Some(version.publisher.to_string());
@@ -146,48 +162,21 @@ impl PathAnchor {
     }
 }
 
-impl Fs {
-    /// Creates an anchor for `reference`, and returns it with a short form of the reference for display. If the
-    /// reference specifies a version, a time or a CID, the anchor is fixed to that version.
-    ///
-    /// # Errors
-    /// Fails as [`view_entry`](Self::view_entry) does.
-    #[boxed]
-    pub async fn anchor(&self, reference: &str) -> Result<(PathAnchor, String)> {
-        let ViewedEntry { view, path, .. } = self.view_entry(reference).await?;
-        let version = &view.tree().head;
-        // Names and paths may contain `@`, so only an additional `@` in the reference selects a version.
-        let signs = |text: &str| text.to_ascii_lowercase().replace("@latest", "").matches('@').count();
-        let plain = join_path(&view.tree().name, &path);
-        let follows = self.find_version(reference).is_ok() && signs(reference) <= signs(&plain);
-        let shown =
-            if follows || version.name.is_none() { plain } else { join_path(&self.numbered_reference(version), &path) };
-        let root = (!follows).then(|| version.root.to_string());
-        Ok((PathAnchor { root, path, ..self.anchor_at(version) }, shown))
-    }
-
-    /// Creates an anchor for a whole name, which need not exist yet. Of several unrelated folders with that name, it
-    /// takes the one that this machine has written.
-    ///
-    /// # Errors
-    /// Fails if the name is ambiguous.
-    #[boxed]
-    pub async fn anchor_name(&self, name: &str) -> Result<PathAnchor> {
-        let name = self.published_form(name);
-        self.publish_writes(&name).await;
-        let shared = self.named(&name);
+impl Names {
+    /// Returns an anchor at the current version of `name`, or one that waits for the name to be created.
+    pub(crate) fn anchor_at_current(&self, name: &str) -> Result<PathAnchor> {
+        let shared = self.named(name);
         if shared.active().next().is_none() {
             let since = shared.versions().map(|old| old.version.saturating_add(1)).max().unwrap_or(0);
-            let time = Some(p2p_node_cluster::names::catalogue::now_milliseconds());
-            return Ok(PathAnchor { since, time, ..PathAnchor::with_history(&name) });
+            return Ok(PathAnchor { since, time: Some(now_milliseconds()), ..PathAnchor::with_history(name) });
         }
         Ok(match shared.timeline_by(&self.local()) {
             Some(own) => self.anchor_at(own.current()),
-            None => self.anchor_at(&self.find_version(&name)?.0),
+            None => self.anchor_at(&self.find_version(name)?.0),
         })
     }
 
-    fn anchor_at(&self, version: &Publication) -> PathAnchor {
+    pub(crate) fn anchor_at(&self, version: &Publication) -> PathAnchor {
         let shared = self.deps.catalogue.shared(&version.subject());
         // Timelines with equal content count as one folder everywhere, and the next add joins them.
         let is_same =
@@ -197,32 +186,5 @@ impl Fs {
             origins.extend(self::origins(version));
         }
         PathAnchor { name: version.name.clone(), origins, ..PathAnchor::default() }.starting_at(version)
-    }
-
-    /// Returns the entry that an anchor currently points to. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if the grant is not active, or if that cannot be determined.
-    #[boxed]
-    pub async fn view_anchor(&self, anchor: &PathAnchor) -> Result<ViewedEntry> {
-        if let Some(name) = &anchor.name {
-            self.publish_writes(name).await;
-        }
-        let mut reviewed = self.review_anchor(anchor).await?;
-        if reviewed.state() == GrantState::Sleeping {
-            self.refresh(anchor.name.as_slice()).await;
-            reviewed = self.review_anchor(anchor).await?;
-        }
-        let unknown = || ReadError::UnknownName(anchor.name.clone().unwrap_or_default());
-        self.view_in(reviewed.version.ok_or_else(unknown)?, anchor.path.clone()).await
-    }
-
-    /// Notifies the user that an anchor's share link has ended, unless its name is simply gone.
-    pub async fn note_ended_link(&self, anchor: &PathAnchor) {
-        let name = anchor.name.clone().unwrap_or_default();
-        if self.named(&name).active().next().is_some() {
-            let notice = crate::names::notices::FsNotice::LinkEnded { path: join_path(&name, &anchor.path), name };
-            let _logged_in_any_case = self.give_notice(notice).await;
-        }
     }
 }

@@ -9,13 +9,13 @@
 use std::path::PathBuf;
 
 use p2p_node_content::{inspect::ReadError, scanner::is_excluded_path};
-use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{Publication, SoleWriter, WriterKind},
 };
 
-use crate::{Fs, Result, error::FsError, trees::EditableTree, writer::side_effects::has_only_side_effects};
+use super::{Names, opening::EditableTree};
+use crate::{Result, error::FsError};
 
 /// The claim of a drive that has locked a file but has not written any.
 pub(crate) const LOCK_CLAIM: SoleWriter = SoleWriter { kind: WriterKind::Drive, sequence: 0 };
@@ -79,7 +79,7 @@ pub trait StandInNames: std::fmt::Debug + Send + Sync {
 
 pub(crate) type SourceLookup = dyn Fn() -> Vec<SyncedSource> + Send + Sync;
 
-impl Fs {
+impl Names {
     /// Registers the function that lists this machine's synced folders. Later calls are ignored.
     pub fn find_synced_with(&self, lookup: impl Fn() -> Vec<SyncedSource> + Send + Sync + 'static) {
         let _earlier = self.shared.synced.set(Box::new(lookup));
@@ -149,22 +149,6 @@ impl Fs {
     pub fn takes_drive_writes(&self, tree: &EditableTree) -> bool {
         self.check_claim(&tree.head, Some(WriterKind::Drive)).is_ok()
             && (tree.head.lineage.has_state || self.check_key(tree).is_ok())
-    }
-
-    /// Releases this machine's claim on `name` if its drive only locked files and changed nothing. Call it after the
-    /// last lock in the name is released.
-    ///
-    /// # Errors
-    /// Fails if the name is unknown, or if the store fails.
-    #[boxed]
-    pub async fn release_unused_claim(&self, name: &str) -> Result<()> {
-        let is_idle =
-            self.volume(name).state.lock().await.journal.iter().all(|entry| has_only_side_effects(&entry.edits));
-        let head = self.view(name).await?.tree().head.clone();
-        if is_idle && self.own_claim(&head) == Some(LOCK_CLAIM) {
-            self.set_claim(&head, None).await?;
-        }
-        Ok(())
     }
 
     /// Returns whether `head` restores a version that restic wrote. A restored version has neither a `writer` nor

@@ -3,27 +3,22 @@
 //! A commit trusts a version that was acknowledged with its copies and is still live, because no machine frees its
 //! chunks and repair maintains their copies. For every other chunk, the commit asks the holders to renew it.
 
-use std::collections::BTreeSet;
-
 use p2p_node_cluster::copies::{
     baseline::BaselineQuery,
-    replicate::{ReplicationJob, ReplicationOptions},
+    fetch::{FetchJob, FetchPurpose},
+    holders::HolderFinder,
 };
 use p2p_node_content::inspect::{PublicationChunks, ReadError, fetch_error};
 use p2p_node_util::boxed;
 use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication};
 
-use crate::{Fs, Result, error::FsError, writer::commit::CopyWait};
+use super::{Names, listed_chunks::ListedChunks};
+use crate::{Result, error::FsError, trees::CopyWait};
 
 /// Number of chunks checked per step, chosen to fit in one request.
 const RENEWAL_BATCH: usize = 1024;
 
-impl Fs {
-    pub(crate) async fn begin_job(&self, options: ReplicationOptions) -> Result<ReplicationJob> {
-        self.deps.replicate.check_disk()?;
-        Ok(self.deps.replicate.begin(options).await)
-    }
-
+impl Names {
     pub(crate) fn baseline(&self, version: &Publication, wait: CopyWait) -> BaselineQuery {
         self.deps.baselines.query(version.name.as_deref(), &version.label, wait.replication(version.replicas))
     }
@@ -102,23 +97,45 @@ impl Fs {
         }
     }
 
-    /// Returns whether an error means that a chunk is permanently lost, rather than on an offline machine.
-    pub(crate) fn is_lost(&self, why: &FsError) -> bool {
-        matches!(why, FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. })) && self.is_all_connected()
+    pub(crate) fn listing_job(&self, version: &Publication) -> FetchJob {
+        let fetch = self.deps.fetch.for_purpose(FetchPurpose::Background);
+        fetch.begin(version.root, vec![version.publisher], version.replicas)
     }
 
-    /// Returns whether every machine that may hold a copy is connected.
-    pub fn is_all_connected(&self) -> bool {
-        self.deps.catalogue_sync.is_complete() && self.absent_members().is_empty()
+    /// Returns the holders of each chunk, this machine included.
+    pub(crate) async fn holders_of(&self, finder: &HolderFinder, chunks: &[ChunkRef], wanted: u8) -> Vec<Vec<PeerId>> {
+        let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
+        let mut found = finder.find(&hashes, wanted).await;
+        for (holders, is_here) in found.iter_mut().zip(self.held_here(chunks.to_vec()).await) {
+            if is_here {
+                holders.push(self.local());
+            }
+        }
+        found
     }
 
-    /// Returns the machines that may hold a copy, and are not connected.
-    pub fn absent_members(&self) -> Vec<PeerId> {
-        let connected = self.deps.locate.connected();
-        let mut members = BTreeSet::from_iter(self.deps.catalogue_sync.members());
-        // A member drops out of the quorum after 30 days of silence, but its disk may still hold copies.
-        members.extend(self.deps.catalogue.member_list().current().dialled());
-        members.retain(|member| !self.deps.catalogue.is_excluded(member) && !connected.contains(member));
-        Vec::from_iter(members)
+    /// Returns whether this machine holds each chunk. If the lookup fails, all count as absent.
+    async fn held_here(&self, chunks: Vec<ChunkRef>) -> Vec<bool> {
+        let count = chunks.len();
+        self.try_held_here(chunks).await.unwrap_or_else(|_| vec![false; count])
+    }
+
+    pub(crate) async fn try_held_here(&self, chunks: Vec<ChunkRef>) -> Result<Vec<bool>> {
+        let references = self.deps.references.clone();
+        let look_up = move || chunks.iter().map(|chunk| references.holds(chunk)).collect::<Result<_, _>>();
+        Ok(self.deps.blocking.run(look_up).await??)
+    }
+
+    /// Returns whether this machine has all of a version.
+    #[boxed]
+    pub async fn holds_all(&self, version: &Publication) -> bool {
+        let job = self.listing_job(version);
+        let mut listed = ListedChunks::new(version, None, &job);
+        while let Some(chunks) = listed.next().await {
+            if self.held_here(chunks).await.contains(&false) {
+                return false;
+            }
+        }
+        !listed.is_unreadable
     }
 }

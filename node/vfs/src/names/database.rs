@@ -8,19 +8,12 @@
 //! The mount is exempt. SQLite itself creates and removes these files there, and must see the behaviour of a normal
 //! disk.
 
-use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_content::{
-    ingest::DATABASE_MAGIC,
-    scanner::{self, is_database_size, is_log_header},
-};
+use p2p_node_content::scanner::{self, is_database_size};
 use p2p_node_util::boxed;
-use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
+use p2p_protocol::{catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
 
 use super::view::{FsEntry, View};
-use crate::{
-    Fs, Result,
-    trees::{DraftNodes, TreePath},
-};
+use crate::{Result, trees::TreePath};
 
 /// The log files of one database.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -57,27 +50,6 @@ pub(crate) fn with_ending(path: &[String], ending: &str) -> TreePath {
     path
 }
 
-impl Fs {
-    /// Returns whether `files`, which are named like a database and its logs, really are SQLite files. The names are
-    /// not enough: `travel-journal` may be unrelated to `travel`. One SQLite header among the files is sufficient,
-    /// because an encrypted database has no recognisable header.
-    ///
-    /// # Errors
-    /// Fails if the answer depends on a file held only by offline machines. A lost file is skipped, so that it blocks
-    /// no change.
-    pub(crate) async fn are_database(&self, nodes: &DraftNodes<FetchJob>, files: &[Cid]) -> Result<bool> {
-        let mut answer = Ok(false);
-        for file in files {
-            match nodes.start_of(*file, DATABASE_MAGIC.len()).await {
-                Ok(start) if start.starts_with(DATABASE_MAGIC) || is_log_header(&start) => return Ok(true),
-                Err(why) if !self.is_lost(&why) => answer = Err(why),
-                _ => {}
-            }
-        }
-        answer
-    }
-}
-
 impl View {
     /// Returns the logs of the entry at `path`, if the entry is a database.
     ///
@@ -95,7 +67,7 @@ impl View {
         let database = if logs.is_empty() { None } else { self.file_at(path).await? };
         let Some(database) = database else { return Ok(DatabaseLogs::default()) };
         let files = Vec::from_iter([database.cid].into_iter().chain(logs.iter().map(|(_, link)| link.cid)));
-        let is_database = self.fs().are_database(&self.fs().nodes(self.tree()), &files).await?;
+        let is_database = self.names().trees().are_database(&self.names().trees().nodes(self.tree()), &files).await?;
         Ok(if is_database { DatabaseLogs(logs) } else { DatabaseLogs::default() })
     }
 
@@ -122,7 +94,7 @@ impl View {
     /// Returns the link at `path`, unless the entry is known not to be a file.
     pub(crate) async fn file_at(&self, path: &[String]) -> Result<Option<ChildLink>> {
         match self.lookup(path).await {
-            Err(why) if self.fs().is_lost(&why) => self.link(path).await,
+            Err(why) if self.names().trees().is_lost(&why) => self.link(path).await,
             found => Ok(found?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.link)),
         }
     }

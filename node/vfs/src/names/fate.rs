@@ -8,8 +8,7 @@ use p2p_protocol::{
     catalogue::{EntrySubject, Publication, Timeline},
 };
 
-use super::anchor::origins;
-use crate::Fs;
+use super::{Names, anchor::origins};
 
 /// Identifies a version of a name in an external record.
 #[derive(Clone, Debug)]
@@ -46,7 +45,7 @@ impl FolderTrace {
     }
 }
 
-impl Fs {
+impl Names {
     /// Follows a folder through its renames.
     #[boxed]
     pub async fn fate_of(&self, trace: &FolderTrace) -> FolderFate {
@@ -129,7 +128,7 @@ impl Fs {
         }
         let shared = self.deps.catalogue.member_list();
         let now = shared.now();
-        let mut offline = BTreeSet::from_iter(self.absent_members());
+        let mut offline = BTreeSet::from_iter(self.trees().attendance().absent_members());
         let member_list = shared.current();
         offline.extend(member_list.members(now).filter(|(_, entry)| !entry.is_connected).map(|(peer, _)| *peer));
         let period = member_list.longest_trash_seconds().unwrap_or(0).max(self.deps.trash_period.as_secs());

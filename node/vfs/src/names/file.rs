@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 pub use self::patch::{FilePatch, LEAF_BYTES, MAX_FILE_BYTES};
-use crate::{Fs, Result, error::FsError};
+use super::Names;
+use crate::{Result, error::FsError};
 
 /// Size hint for an inner node.
 const NODE_BYTES: u64 = 64 << 10;
@@ -107,15 +108,16 @@ pub(crate) struct StoredFile {
 }
 
 impl StoredFile {
-    pub(crate) fn open(fs: &Fs, token: FileToken, nodes: RecentNodes) -> Result<Self> {
+    pub(crate) fn open(names: &Names, token: FileToken, nodes: RecentNodes) -> Result<Self> {
         let version = token.parsed(Cid::from_bytes(&token.version.0))?;
         let publisher = token.parsed(PeerId::from_bytes(&token.version.1))?;
-        let mut source = fs.deps.fetch.for_purpose(FetchPurpose::Read).begin(version, vec![publisher], token.replicas);
+        let mut source =
+            names.deps.fetch.for_purpose(FetchPurpose::Read).begin(version, vec![publisher], token.replicas);
         let mut key = None;
         if let Some(wrapped) = token.wrapped_key.clone() {
-            let root = fs.unwrap_key(&token.parsed(WrappedKey::try_from(wrapped))?);
+            let root = names.trees().unwrap_key(&token.parsed(WrappedKey::try_from(wrapped))?);
             let root = root.ok_or_else(|| FsError::NoKey(token.shown.clone()))?;
-            source = source.with_key(root.key.clone(), fs.deps.blocking.clone());
+            source = source.with_key(root.key.clone(), names.deps.blocking.clone());
             key = Some(root.key);
         }
         let link = DagLink { cid: token.root()?, size: token.size, tsize: token.tsize };

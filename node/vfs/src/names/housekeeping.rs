@@ -5,9 +5,10 @@ use p2p_node_store::StoreError;
 use p2p_node_util::worker::{Setback, SetbackKind, WorkerPlan};
 use p2p_protocol::replication::LocalTime;
 
-use crate::{Fs, error::FsError};
+use super::Names;
+use crate::error::FsError;
 
-impl Fs {
+impl Names {
     /// Returns the plan for a worker whose rounds may wait for a long transfer, either its own or one by the name's
     /// writer.
     pub(crate) fn worker_plan(&self, name: &'static str, subject: &str) -> WorkerPlan {
@@ -23,12 +24,14 @@ impl Fs {
     pub(crate) fn setback(&self, error: FsError) -> Setback {
         let kind = match &error {
             // The replica count already reports lost data and how to give up on it.
-            _ if self.is_lost(&error) => SetbackKind::Reported,
+            _ if self.trees().is_lost(&error) => SetbackKind::Reported,
             FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
             FsError::Unanswered(_) | FsError::Joining => SetbackKind::Absence,
             FsError::Store(StoreError::Unreadable(_)) => SetbackKind::Reported,
             FsError::Store(_) => SetbackKind::Fault,
-            _ if self.deps.locate.reachable() == 0 && !self.is_all_connected() => SetbackKind::Absence,
+            _ if self.deps.locate.reachable() == 0 && !self.trees().attendance().is_all_connected() => {
+                SetbackKind::Absence
+            }
             _ => SetbackKind::Fault,
         };
         Setback::new(kind, error)

@@ -7,12 +7,12 @@ use futures::{
     stream::{self, BoxStream},
 };
 use p2p_node_cluster::names::catalogue::FirstCatalogueSync;
-use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
 use tokio::time::timeout;
 
-use crate::{Fs, Result, error::FsError};
+use super::Names;
+use crate::{Result, error::FsError};
 
 /// How long a reader on a newly joined machine waits while names keep arriving. This is the longest that a catalogue
 /// sync may take. A sync with an unresponsive peer fails within a minute, which ends the wait.
@@ -28,34 +28,16 @@ impl FsError {
     }
 }
 
-impl Fs {
-    /// Streams the current version of every name and of all unnamed content. If
-    /// [`check_first_names`](Self::check_first_names) fails, its error follows the names that have arrived.
-    #[boxed]
-    pub async fn names(&self) -> BoxStream<'static, Result<Publication>> {
-        let gap = self.check_first_names().await.err();
-        self.prepare_listing().await;
-        self.list_ending_in(gap)
-    }
-
-    /// Like [`names`](Self::names), but does not publish the journals first. For readers that show no CID or version
-    /// number, but must not miss a name.
+impl Names {
+    /// Streams the current version of every name and of all unnamed content, without publishing the journals first.
+    /// For readers that show no CID or version number, but must not miss a name.
     #[boxed]
     pub async fn all_names(&self) -> BoxStream<'static, Result<Publication>> {
         self.deps.inspect.wait_for_catalogue().await;
         self.list_ending_in(self.check_first_names().await.err())
     }
 
-    /// Like [`names`](Self::names), but does not report an incomplete list. For readers that draw no conclusion from
-    /// the absence of another machine's name.
-    #[boxed]
-    pub async fn known_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
-        self.await_first_names().await;
-        self.prepare_listing().await;
-        self.deps.catalogue.list()
-    }
-
-    fn list_ending_in(&self, gap: Option<FsError>) -> BoxStream<'static, Result<Publication>> {
+    pub(crate) fn list_ending_in(&self, gap: Option<FsError>) -> BoxStream<'static, Result<Publication>> {
         self.deps.catalogue.list().err_into().chain(stream::iter(gap.map(Err))).boxed()
     }
 

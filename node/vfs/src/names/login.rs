@@ -8,11 +8,12 @@ use std::{
 };
 
 use p2p_node_util::lock;
+use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::{anchor::PathAnchor, file::patch::MAX_FILE_BYTES};
-use crate::{Fs, Result, error::FsError};
+use super::{Names, anchor::PathAnchor, file::MAX_FILE_BYTES};
+use crate::{Result, error::FsError};
 
 /// The login that has made a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -105,8 +106,8 @@ struct MeteredReader {
 }
 
 impl SpaceMeter {
-    pub(crate) fn new(fs: &Fs) -> Self {
-        Self(Arc::new(Mutex::new(Ok(fs.claim_space()))))
+    pub(crate) fn new(names: &Names) -> Self {
+        Self(Arc::new(Mutex::new(Ok(names.claim_space()))))
     }
 
     pub(crate) fn watch(&self, reader: Box<dyn AsyncRead + Send + Unpin>) -> Box<dyn AsyncRead + Send + Unpin> {
@@ -144,17 +145,10 @@ impl AsyncRead for MeteredReader {
     }
 }
 
-impl Fs {
-    /// Returns a handle that acts on behalf of a device's `login`.
-    #[must_use]
-    pub fn for_login(&self, login: Arc<dyn LoginAccount>) -> Self {
-        Self { login: Some(login), ..self.clone() }
-    }
-
-    /// Returns a handle without a login, for work that serves all writers of a name regardless of which one triggered
-    /// it.
-    pub(crate) fn without_login(&self) -> Self {
-        Self { login: None, ..self.clone() }
+impl Names {
+    /// Returns the login that this handle serves.
+    pub(crate) fn login(&self) -> Option<&Arc<dyn LoginAccount>> {
+        self.login.as_ref()
     }
 
     /// Returns an empty space reservation for this handle's login.
@@ -189,5 +183,25 @@ impl Fs {
     /// Returns the id and label of the login that this handle serves.
     pub fn login_mark(&self) -> Option<LoginMark> {
         Some(self.login.as_ref()?.mark())
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.is_limited())
+    }
+
+    /// Returns the anchor that limits this handle's login to some versions of `name`.
+    pub(crate) fn grant_for(&self, name: &str) -> Option<&PathAnchor> {
+        self.login.as_ref()?.grants().iter().find(|grant| grant.has_name(name))
+    }
+
+    /// Returns whether this handle's login may read `version`.
+    pub fn may_see(&self, version: &Publication) -> bool {
+        let grants = self.login.as_ref().map_or(&[][..], |login| login.grants());
+        grants.is_empty() || grants.iter().any(|grant| grant.shows(version))
+    }
+
+    /// Checks that this handle's login may remove or rename the name of `version`.
+    pub(crate) fn check_limited_top(&self, version: &Publication) -> Result<()> {
+        if self.is_limited() { Err(FsError::TopFolder(version.name.clone().unwrap_or_default())) } else { Ok(()) }
     }
 }

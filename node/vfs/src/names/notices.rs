@@ -3,21 +3,14 @@
 //! They report acknowledged writes that could not be stored as intended, versions that a user dropped on another
 //! machine, and mass rewrites of files.
 
-use std::mem::discriminant;
+use std::{mem::discriminant, path::PathBuf};
 
-use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
-use p2p_node_util::{boxed, lock};
-use p2p_protocol::dag::ChildLink;
+use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Fs, Result,
-    history::rewrites::{RewriteUndo, RewriteWatch, VersionMark},
-    records::KeyedByName as _,
-    trees::{DraftNodes, join_path},
-    writer::commit::CopyWait,
-};
+use super::Names;
+use crate::{Result, records::KeyedByName as _};
 
 const NOTICES: RecordTable<FsNotice> = RecordTable::json(RecordKind::Notice);
 pub(crate) const FORMATS: StoredFormats = &[&NOTICES];
@@ -88,7 +81,7 @@ pub enum FsNotice {
         /// Whether the files were deleted rather than rewritten.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         are_deleted: bool,
-        /// How to undo the changes. Set by [`Fs::notices`] while the version `before` is still stored.
+        /// How to undo the changes. Set by [`Features::notices`] while the version `before` is still stored.
         #[serde(skip)]
         undo: Option<RewriteUndo>,
     },
@@ -117,7 +110,26 @@ fn rewritten_by(device: Option<&str>) -> String {
     device.map_or_else(|| "on".to_owned(), |device| format!("by {device} through"))
 }
 
-impl Fs {
+/// Identifies a version by number and root, which also matches another machine's snapshot of it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VersionMark {
+    pub(crate) number: u64,
+    pub(crate) root: String,
+}
+
+/// How a user gets the files of an earlier version back.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // The variants document their fields.
+pub enum RewriteUndo {
+    /// Restore this `reference`. Two-way folders then sync the restored files.
+    Restore { reference: String },
+    /// Run `get` on `reference` into `parent`, which replaces the folder. A restore would not change a one-way folder.
+    Replace { reference: String, parent: PathBuf },
+    /// Run `get` on `reference` to make a separate copy, because `get` cannot replace this one-way folder.
+    Copy { reference: String },
+}
+
+impl Names {
     /// Returns a lost path of `name` whose notice has not been dismissed.
     pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
         let mut notices = NOTICES.readable_of(&self.deps.store, Some(name))?.into_iter();
@@ -153,40 +165,14 @@ impl Fs {
         Ok(saved.iter().filter(|(_, notice)| matches!(notice, FsNotice::Rewritten { .. })).count())
     }
 
-    /// Returns the notices that have not been dismissed. A conflict notice is omitted once its conflict is resolved.
-    pub fn notices(&self) -> Vec<FsNotice> {
-        let is_open = |notice: &FsNotice| match notice {
-            FsNotice::Conflict { name } => {
-                self.deps.catalogue.writable(name).active().any(|line| line.others().next().is_some())
-            }
-            FsNotice::Erasing { id, .. } => self.past().unfinished_erasures().iter().any(|open| open.id == *id),
-            _ => true,
-        };
-        let mut open: Vec<_> = match NOTICES.readable_of(&self.deps.store, None) {
-            Ok(saved) => saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect(),
-            // Fall back to the last list: the status must work on a failing disk, and a read error must not clear
-            // alerts.
-            Err(_) => return lock(&self.shared.last_notices).clone(),
-        };
-        for notice in &mut open {
-            if let FsNotice::Rewritten { name, before, undo, .. } = notice {
-                *undo = RewriteWatch { fs: self, name }.undo(before);
-            }
-        }
-        lock(&self.shared.last_notices).clone_from(&open);
-        open
+    /// Returns all stored notices, including those that no longer apply.
+    pub(crate) fn saved_notices(&self) -> Result<Vec<FsNotice>, StoreError> {
+        Ok(NOTICES.readable_of(&self.deps.store, None)?.into_iter().map(|(_, notice)| notice).collect())
     }
 
-    /// Dismisses all notices, and returns them.
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    #[boxed]
-    pub async fn dismiss_notices(&self) -> Result<Vec<FsNotice>> {
-        let open = self.notices();
+    pub(crate) async fn delete_notices(&self) -> Result<(), StoreError> {
         let saved = NOTICES.readable_of(&self.deps.store, None)?;
-        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await?;
-        Ok(open)
+        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 
     /// Dismisses the notices about dropped versions of `name`, because the user has seen them on another machine.
@@ -224,28 +210,6 @@ impl Fs {
             return Ok(false);
         }
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await?;
-        Ok(true)
-    }
-
-    /// Returns whether the content that was written to `path` is complete, and records a notice if it is lost.
-    pub(crate) async fn is_stored(
-        &self,
-        nodes: &DraftNodes<FetchJob>,
-        path: &[String],
-        link: ChildLink,
-        replicas: u8,
-    ) -> Result<bool> {
-        let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
-        match self.confirm_in(nodes, link, &job).await {
-            Err(why) if self.is_lost(&why) => {
-                drop(job);
-                let path = join_path(&nodes.name, path);
-                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path, at: self.now() }).await?;
-                return Ok(false);
-            }
-            confirmed => confirmed?,
-        }
-        job.finish().await?;
         Ok(true)
     }
 }

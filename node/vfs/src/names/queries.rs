@@ -2,23 +2,27 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use p2p_node_cluster::names::catalogue::{ChangeStream, ReplayError};
-use p2p_node_content::inspect::ReadError;
+use p2p_node_cluster::names::catalogue::{Catalogue, ChangeStream, ReplayError};
+use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::{
     boxed,
     plain_text::{composed, unicode_forms},
 };
 use p2p_protocol::{
-    Cid, PeerId,
+    Cid, Codec, PeerId,
     catalogue::{Publication, SharedName, Timeline},
 };
 
-use crate::{Fs, trees::TreePath};
+use super::Names;
+use crate::{
+    Result,
+    trees::{TreePath, TreeRoots},
+};
 
 /// Maximum number of unreachable machines named in a message.
 const MAX_NAMED: usize = 16;
 
-impl Fs {
+impl Names {
     /// Returns a current version of a name, after asking the peers for one.
     #[boxed]
     pub async fn current_named(&self, name: &str) -> Option<Publication> {
@@ -68,25 +72,6 @@ impl Fs {
         self.deps.catalogue.changes(since).await
     }
 
-    /// Returns the versions and snapshots of a name, newest first. Fails if it is unknown or ambiguous.
-    #[boxed]
-    pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
-        self.prepare_read(reference, false).await?;
-        let mut versions = self.find_after_catalogue_sync(reference, || self.deps.inspect.history(reference)).await?;
-        versions.retain(|version| self.may_see(version));
-        // Hide removals that only drop a machine's last version rather than removing the name.
-        versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
-        // Also hide a removal made on behalf of a locked-out or departed machine, if a later version exists.
-        let highest = versions.iter().map(|version| version.version).max().unwrap_or(0);
-        let catalogue = &self.deps.catalogue;
-        let is_on_behalf = |old: &Publication| {
-            catalogue.is_excluded(&old.publisher)
-                || old.lineage.is_empty() && catalogue.member_list().departure(&old.publisher).is_some()
-        };
-        versions.retain(|old| !old.removed || old.version == highest || !is_on_behalf(old));
-        Ok(versions)
-    }
-
     /// Returns the versions of a name from all machines.
     pub fn named(&self, name: &str) -> SharedName {
         self.deps.catalogue.named(name)
@@ -105,22 +90,6 @@ impl Fs {
     /// Returns the published version that a reference reads from, and the path in it. Fails if the name is unknown.
     pub fn find_version(&self, reference: &str) -> Result<(Publication, TreePath), ReadError> {
         self.deps.inspect.find_version(reference)
-    }
-
-    /// Returns the current versions, in any Unicode form, that a whole tree under this name could continue. The peers
-    /// are asked if there are none.
-    #[boxed]
-    pub(crate) async fn currents(&self, name: &str) -> Vec<Publication> {
-        self.publish_writes(name).await;
-        let currents = || -> Vec<_> {
-            let names: Vec<_> = unicode_forms(name).iter().map(|form| self.writable(form)).collect();
-            names.iter().flat_map(SharedName::active).map(|line| line.current().clone()).collect()
-        };
-        if currents().is_empty() {
-            self.deps.inspect.wait_for_catalogue().await;
-            self.deps.catalogue_sync.refresh(name).await;
-        }
-        currents()
     }
 
     /// Returns whether `root` is stored as unnamed content with this `label`, in an entry that this machine may change.
@@ -253,6 +222,21 @@ impl Fs {
         let away = Vec::from_iter(self.away().into_iter().map(|peer| (peer, self.deps.locate.describe_absence(&peer))));
         format_failures(failures, &away, |peer| self.machine_name(peer))
     }
+
+    /// Returns whether a reference is a path inside a name, rather than `NAME` or `MACHINE/NAME`.
+    pub fn is_path(&self, reference: &str) -> bool {
+        let inspect = &self.deps.inspect;
+        matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
+            && inspect.machine_reading(reference).is_none()
+            && !matches!(self.find_version(reference), Err(ReadError::FreshRoot(_)))
+    }
+}
+
+/// Returns whether a version that is still retained has these roots. Blocks.
+pub(crate) fn has_retained_version(catalogue: &Catalogue, roots: TreeRoots) -> bool {
+    let sealed = Cid { codec: Codec::Raw, ..roots.content };
+    let mut versions = [roots.content, sealed].into_iter().flat_map(|root| catalogue.all_with_root(&root));
+    versions.any(|version| !version.removed && version.lineage.attributes == roots.attributes)
 }
 
 /// Returns whether `new` is `old`, or a successor of it in the same timeline.

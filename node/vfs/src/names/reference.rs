@@ -6,7 +6,7 @@ use p2p_node_content::inspect::{Moment, NameFilter, ReadError};
 use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
 
-use crate::Fs;
+use super::Names;
 
 /// A reference split into its parts. Parsing a time is left to the caller, which knows the time zone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct TypedReference {
     pub path: String,
 }
 
-impl Fs {
+impl Names {
     /// Splits a reference that was typed in the working directory `directory`, which is absolute. Content that exists
     /// exactly as typed takes precedence.
     #[boxed]

@@ -3,7 +3,7 @@
 //! Every reader on this machine sees those writes, even before they are published.
 
 pub(crate) mod dates;
-mod entry;
+pub(crate) mod entry;
 mod hidden;
 mod leaves;
 mod located;
@@ -12,18 +12,18 @@ mod walk;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use futures::{FutureExt as _, future::try_join_all};
 use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
+use p2p_node_content::inspect::MAX_PATH_BYTES;
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     Cid,
-    catalogue::{ContentKind, WriterKind},
+    catalogue::{ContentKind, Publication},
     dag::{ChildLink, FileMetadata},
 };
-use tokio::time::timeout;
 
 pub use self::{
     entry::FsEntry,
@@ -32,19 +32,23 @@ pub use self::{
     located::ViewedEntry,
     walk::WalkedEntry,
 };
+use super::{Names, opening::EditableTree};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    features::read::PUBLISH_TIMEOUT,
-    trees::{DraftNodes, EditableTree, PathMoves, Placed, TreeDraft, TreeEdit, composed_path, fetch_node, join_path},
+    trees::{DraftNodes, PathMoves, Placed, TreeDraft, TreeEdit, TreePath, composed_path, fetch_node, join_path},
 };
+
+/// Maximum number of entries checked for over-long paths when a directory moves to a longer path. An over-long path
+/// that this misses does not damage the name, but can be read only by a `get` of a folder above it.
+const MAX_EXAMINED: usize = 2048;
 
 /// An immutable snapshot of a name. It holds no lock while it waits for a peer. Cheap to clone, and all its reads are
 /// cancel-safe.
 #[derive(Clone, derive_more::Debug)]
 #[debug("View({:?})", tree.name)]
 pub struct View {
-    fs: Fs,
+    names: Names,
     tree: Arc<EditableTree>,
     source: FetchJob,
     /// The version with the unpublished writes applied. It caches the directories that were read.
@@ -57,88 +61,37 @@ pub struct View {
     moves: Arc<PathMoves>,
 }
 
-impl Fs {
-    /// Returns the newest known state of a name, or an earlier version for `NAME@VERSION`. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if the name is unknown or ambiguous, or its key is missing.
-    #[boxed]
-    pub async fn view(&self, name: &str) -> Result<View> {
-        let volume = self.volume(name);
-        let view = volume.view(&mut *volume.state.lock().await).await?;
-        let is_behind = volume.is_unsettled.load(Ordering::Relaxed) && !self.others(&view.tree.head).is_empty();
-        if !is_behind {
-            return Ok(view);
-        }
-        drop(view);
-        let behind = volume.clone();
-        let rebase = async move { behind.rebase_if_behind(&mut *behind.publisher.lock().await).await };
-        let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(rebase)).await;
-        volume.view(&mut *volume.state.lock().await).await
+impl Names {
+    pub(crate) async fn link_in(&self, version: &Publication, path: &[String]) -> Result<Option<ChildLink>> {
+        self.view_of(version)?.link(path).await
     }
 
-    /// Like [`view`](Self::view), but first waits briefly for the heads of a two-way name to be merged, because each
-    /// head lacks the others' files.
-    ///
-    /// # Errors
-    /// As `view`.
-    #[boxed]
-    pub async fn merged_view(&self, name: &str) -> Result<View> {
-        let head = self.view(name).await?.tree.head.clone();
-        let _goes_on = timeout(PUBLISH_TIMEOUT, self.prepare_two_way(&head)).await;
-        self.view(name).await
-    }
-
-    /// Publishes a name's journal, and returns the version that contains its writes. An edited folder has a root CID
-    /// only once it is published.
-    ///
-    /// # Errors
-    /// As [`view`](Self::view). Also fails if the journal cannot be published.
-    #[boxed]
-    pub async fn published(&self, name: &str) -> Result<EditableTree> {
-        self.volume(name).publish().await?;
-        Ok(self.view(name).await?.tree().clone())
-    }
-
-    /// Asks the peers for newer versions of a name, unless this machine is its writer. Cancel-safe.
-    #[boxed]
-    pub async fn refresh_name(&self, name: &str) {
-        if self.own_writer(name).await.is_none() {
-            self.refresh(&[name.to_owned()]).await;
-        }
-    }
-
-    /// Returns the kind of writer with which this machine has claimed a name, if any. Unpublished writes count as a
-    /// claim.
-    pub(crate) async fn own_writer(&self, name: &str) -> Option<WriterKind> {
-        let volume = self.volume(name);
-        let mut state = volume.state.lock().await;
-        let head = volume.update(&mut state).await.ok()?.head;
-        state.journal.back().map(|entry| entry.kind).or(self.own_claim(&head).map(|own| own.kind))
+    pub(crate) fn view_of(&self, version: &Publication) -> Result<View> {
+        Ok(View::of(self, self.open_version(version.clone())?))
     }
 }
 
 impl View {
     /// Returns the view of one version.
-    pub fn of(fs: &Fs, tree: EditableTree) -> Self {
-        Self::at(fs, tree.root(), tree)
+    pub fn of(names: &Names, tree: EditableTree) -> Self {
+        Self::at(names, tree.root(), tree)
     }
 
     /// Returns the view of a version's attribute tree, if it has one.
-    pub fn of_attributes(fs: &Fs, tree: EditableTree) -> Option<Self> {
-        Some(Self::at(fs, tree.head.lineage.attributes?, tree))
+    pub fn of_attributes(names: &Names, tree: EditableTree) -> Option<Self> {
+        Some(Self::at(names, tree.head.lineage.attributes?, tree))
     }
 
-    fn at(fs: &Fs, root: Cid, tree: EditableTree) -> Self {
-        Self::of_nodes(fs, fs.nodes_for(FetchPurpose::Read, &tree), root, tree)
+    fn at(names: &Names, root: Cid, tree: EditableTree) -> Self {
+        Self::of_nodes(names, names.trees().nodes_for(FetchPurpose::Read, &tree), root, tree)
     }
 
     /// Returns the view of a tree that continues `tree`, and whose directories may not be stored yet.
-    pub(crate) fn of_nodes(fs: &Fs, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
+    pub(crate) fn of_nodes(names: &Names, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
         Self {
-            fs: fs.clone(),
+            names: names.clone(),
             tree: Arc::new(tree),
             source,
             draft,
@@ -153,8 +106,8 @@ impl View {
         Self { source: self.source.impatient(), ..self }
     }
 
-    pub(crate) fn fs(&self) -> &Fs {
-        &self.fs
+    pub(crate) fn names(&self) -> &Names {
+        &self.names
     }
 
     /// Returns the version, without the unpublished writes.
@@ -270,5 +223,22 @@ impl View {
     /// Returns whether the view has cached so many directories that it should be reopened.
     pub fn is_crowded(&self) -> bool {
         lock(&self.draft).is_crowded()
+    }
+
+    /// Checks that no path below `from` becomes too long if that entry is moved to the path `to` in `name`.
+    ///
+    /// # Errors
+    /// [`FsError::BadPath`] if a path would be too long.
+    #[boxed]
+    pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
+        let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
+        if growth == 0 || self.lookup(from).await?.is_none_or(|entry| entry.kind != ContentKind::Directory) {
+            return Ok(());
+        }
+        let is_too_long = |path: &[String], _: &_| join_path(&self.tree().name, path).len() + growth > MAX_PATH_BYTES;
+        // Ignore read errors, so that unreadable content does not prevent its folder from being moved.
+        let found: Option<TreePath> = self.search(from, MAX_EXAMINED, is_too_long).await.unwrap_or_default();
+        let why = format!("a path in it would be over {MAX_PATH_BYTES} bytes long");
+        found.map_or(Ok(()), |_| Err(FsError::BadPath { path: join_path(name, to), why }))
     }
 }

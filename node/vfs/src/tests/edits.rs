@@ -6,11 +6,11 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     names::{
-        file::{patch::FilePatch, within},
+        file::{FilePatch, within},
         queries::format_failures,
     },
     trees::TreeEdit,
-    writer::journal::record::JournalEntry,
+    writer::journal::JournalEntry,
 };
 
 #[test]

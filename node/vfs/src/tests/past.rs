@@ -3,14 +3,18 @@
 use p2p_protocol::{Cid, Codec, dag::ChildLink};
 
 use crate::{
-    history::rules::{
-        batches::{BatchKind, BatchName, TrashEntry, plan_edits},
-        forgetting::ForgetBounds,
-        handovers::HandoverTimes,
-        periods::{ComingVersion, RetentionRecord, RetentionRule},
-        trash::{TrashRecord, TrashSource, is_scratch},
+    history::{
+        is_scratch,
+        rules::{
+            batches::{BatchKind, BatchName, TrashEntry, plan_edits},
+            forgetting::ForgetBounds,
+            handovers::HandoverTimes,
+            periods::{ComingVersion, RetentionRecord},
+            trash::{TrashRecord, TrashSource},
+        },
     },
     trees::TreeEdit,
+    writer::hooks::RetentionRule,
 };
 
 const HOUR: u64 = 3600;

@@ -12,10 +12,7 @@ use p2p_protocol::{
 };
 
 use crate::trees::{
-    Placed, TreeEdit, TreePath, WhenTaken,
-    diff::diff,
-    draft::{DraftNodes, apply_groups},
-    numbered_name,
+    DraftNodes, Placed, TreeEdit, TreePath, WhenTaken, apply_groups, diff, numbered_name,
     uses::{TreeGain, add_difference},
 };
 

@@ -6,17 +6,16 @@
 
 use std::ops::Range;
 
-use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
 use p2p_protocol::{
     Cid, Codec,
     dag::{ChildLink, DirectoryEditor, EntryAttributes, OWN_ATTRIBUTES, PathChange, attribute_path},
 };
 
 use super::{
-    DraftNodes, EditableTree, MovedEntry, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, WhenTaken, apply_groups,
-    attribute_root,
+    DraftNodes, MovedEntry, OpenTree, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, Trees, WhenTaken, apply_groups,
 };
-use crate::{Fs, Result, error::FsError, names::view::View};
+use crate::{Result, error::FsError};
 
 /// Size of the smallest leaf with an owner: the flags and two ids. A leaf with only a mode is smaller, and is not read.
 const MIN_OWNER_LEAF_BYTES: u64 = 9;
@@ -24,7 +23,7 @@ const MIN_OWNER_LEAF_BYTES: u64 = 9;
 /// A user id and a group id.
 type Owner = (u32, u32);
 
-impl Fs {
+impl Trees {
     /// Applies one group of `edits` to the tree at `start`, or to an empty folder, and to its attribute tree.
     pub(crate) async fn edit_tree(
         &self,
@@ -106,22 +105,27 @@ impl Fs {
     /// Returns the stored attribute subtree for the entry `from` of `source` in another tree. The subtree records the
     /// entry's inherited owner, unless `target` resolves to a tree and a path at which the entry would inherit it too.
     /// `target` is awaited only if the entry inherits an owner.
-    pub(crate) async fn attributes_for_other_tree(
+    pub(crate) async fn attributes_for_other_tree<T: OpenTree>(
         &self,
-        source: &EditableTree,
+        source: &dyn OpenTree,
         from: &[String],
-        target: impl Future<Output = Option<(EditableTree, TreePath)>>,
+        target: impl Future<Output = Option<(T, TreePath)>>,
     ) -> Result<Option<ChildLink>> {
-        let Some(root) = attribute_root(&source.head) else { return Ok(None) };
+        let Some(root) = source.attribute_root() else { return Ok(None) };
         let mut draft = TreeDraft::new(self.nodes(source), root);
         let path = attribute_path(from);
         let Some(owner) = inherited_owner(&mut draft, &path, 0..path.len()).await? else {
             return draft.link(&path).await;
         };
         if let Some((tree, to)) = target.await
-            && let Some(root) = attribute_root(&tree.head)
+            && let Some(root) = tree.attribute_root()
         {
-            if draft.link(&path).await?.is_none() && View::of(self, tree.clone()).link(&to).await?.is_some() {
+            if draft.link(&path).await?.is_none()
+                && TreeDraft::new(self.nodes_for(FetchPurpose::Read, &tree), tree.roots().content)
+                    .link(&to)
+                    .await?
+                    .is_some()
+            {
                 return Ok(None);
             }
             let mut other = TreeDraft::new(self.nodes(&tree), root);
@@ -133,13 +137,13 @@ impl Fs {
         let content = self.locate_entry(source, from).await?.link.cid;
         record_owner(&mut draft, &path, owner, content).await?;
         let (nodes, root) = draft.finish().await?;
-        self.store_locally(nodes.clone(), source.head.replicas).await?;
+        self.store_locally(nodes.clone(), source.origin().replicas).await?;
         TreeDraft::new(nodes, root).link(&path).await
     }
 
     /// Returns a stored attribute subtree with only the owner of the directory at `path` in `source`, if it has one.
-    pub(crate) async fn owner_of_directory(&self, source: &EditableTree, path: &[String]) -> Result<Option<ChildLink>> {
-        let Some(root) = attribute_root(&source.head) else { return Ok(None) };
+    pub(crate) async fn owner_of_directory(&self, source: &dyn OpenTree, path: &[String]) -> Result<Option<ChildLink>> {
+        let Some(root) = source.attribute_root() else { return Ok(None) };
         let mut nodes = self.nodes(source);
         let mut draft = TreeDraft::new(nodes.clone(), root);
         let Some(owner) = inherited_owner(&mut draft, &attribute_path(path), 0..path.len() + 1).await? else {
@@ -150,7 +154,7 @@ impl Fs {
         let name = path[path.len() - 1..].to_vec();
         record_owner(&mut draft, &name, owner, empty).await?;
         let (nodes, root) = draft.finish().await?;
-        self.store_locally(nodes.clone(), source.head.replicas).await?;
+        self.store_locally(nodes.clone(), source.origin().replicas).await?;
         TreeDraft::new(nodes, root).link(&name).await
     }
 }

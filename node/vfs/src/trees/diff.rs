@@ -4,12 +4,13 @@ use std::{collections::HashMap, hash::Hash};
 
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     dag::{ChildLink, DiffDepth, PathChange, TreeDiff},
 };
 
-use super::{DraftNodes, TreePath};
+use super::{DraftNodes, OpenTree, TreePath, Trees};
 use crate::{Result, error::FsError};
 
 /// Maximum number of DAG nodes that a comparison reads, the same limit as for counting chunk uses.
@@ -107,4 +108,23 @@ pub(crate) fn take_moves_by<K: Hash + Eq>(
         changes.retain(|_| is_moved.next() == Some(false));
     }
     moves
+}
+
+impl Trees {
+    /// Returns the highest paths at which two trees differ. They may have different keys.
+    pub(crate) async fn topmost_changes(&self, old: &dyn OpenTree, new: &dyn OpenTree) -> Result<Vec<PathChange>> {
+        let starts = roots(old.roots().content, new.roots().content);
+        TreeComparer::new(&self.nodes(old), &self.nodes(new)).list(starts, DiffDepth::Topmost).await
+    }
+
+    /// Returns the files and links that differ between two versions with the same key, removals first. Cancel-safe.
+    #[boxed]
+    pub async fn changed_files(&self, old: &dyn OpenTree, new: &dyn OpenTree) -> Result<Vec<PathChange>> {
+        let nodes = self.nodes(new);
+        let mut changes = TreeComparer::new(&nodes, &nodes)
+            .list(roots(old.roots().content, new.roots().content), DiffDepth::Files)
+            .await?;
+        changes.sort_by_key(|change| change.new.is_some());
+        Ok(changes)
+    }
 }

@@ -8,13 +8,14 @@ use futures::{
     stream::{self, BoxStream},
 };
 use p2p_node_cluster::copies::fetch::{ChunkSource as _, FetchJob};
+use p2p_node_content::{ingest::DATABASE_MAGIC, scanner::is_log_header};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, Cid, MAX_CHUNK_BYTES,
     dag::{FileStep, FileWalker, check_leaf},
 };
 
-use super::DraftNodes;
+use super::{DraftNodes, Trees};
 use crate::Result;
 
 impl DraftNodes<FetchJob> {
@@ -91,5 +92,26 @@ impl DraftNodes<FetchJob> {
             other.next_bytes(&mut walker).await.map(|bytes| bytes.map(|bytes| (bytes, walker)))
         });
         self.has_bytes(root, bytes.map_err(drop).boxed()).await
+    }
+}
+
+impl Trees {
+    /// Returns whether `files`, which are named like a database and its logs, really are SQLite files. The names are
+    /// not enough: `travel-journal` may be unrelated to `travel`. One SQLite header among the files is sufficient,
+    /// because an encrypted database has no recognisable header.
+    ///
+    /// # Errors
+    /// Fails if the answer depends on a file held only by offline machines. A lost file is skipped, so that it blocks
+    /// no change.
+    pub(crate) async fn are_database(&self, nodes: &DraftNodes<FetchJob>, files: &[Cid]) -> Result<bool> {
+        let mut answer = Ok(false);
+        for file in files {
+            match nodes.start_of(*file, DATABASE_MAGIC.len()).await {
+                Ok(start) if start.starts_with(DATABASE_MAGIC) || is_log_header(&start) => return Ok(true),
+                Err(why) if !self.is_lost(&why) => answer = Err(why),
+                _ => {}
+            }
+        }
+        answer
     }
 }

@@ -16,10 +16,10 @@ use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::distinct_chunks::{DistinctChunks, SavedChunks, SetLabel};
 use p2p_node_store::Store;
 use p2p_node_util::lock;
-use p2p_protocol::{Cid, Codec};
+use p2p_protocol::Cid;
 
-use super::{DraftNodes, EditableTree, TreeRoots, uses::add_difference};
-use crate::{Fs, Result, error::FsError};
+use super::{DraftNodes, OpenTree, TreeRoots, Trees, uses::add_difference};
+use crate::{Result, error::FsError};
 
 /// The directory, next to the scratch directory, that holds one file of counts per name.
 const DIRECTORY: &str = "uses";
@@ -99,7 +99,7 @@ fn roots_in(label: &SetLabel) -> Option<TreeRoots> {
 
 /// The use counts that are in memory, by name.
 #[derive(Debug)]
-pub(crate) struct UseCache(Mutex<LruCache<String, TreeUses>>);
+pub(super) struct UseCache(Mutex<LruCache<String, TreeUses>>);
 
 impl Default for UseCache {
     fn default() -> Self {
@@ -108,10 +108,6 @@ impl Default for UseCache {
 }
 
 impl UseCache {
-    pub(crate) fn has(&self, name: &str) -> bool {
-        lock(&self.0).contains_key(name)
-    }
-
     fn take(&self, name: &str) -> Option<TreeUses> {
         lock(&self.0).remove(name)
     }
@@ -121,11 +117,16 @@ impl UseCache {
     }
 }
 
-impl Fs {
+impl Trees {
     /// Computes and caches the use counts of `tree`, ready for its next version.
-    pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
+    pub(crate) async fn count_uses(&self, tree: &dyn OpenTree) -> Result<()> {
         let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
-        self.keep_uses(&tree.name, uses, tree.head.chunks).await
+        self.keep_uses(tree.name(), uses, tree.stored().chunks).await
+    }
+
+    /// Returns whether use counts of the tree `name` are in memory.
+    pub(crate) fn has_counted_uses(&self, name: &str) -> bool {
+        lock(&self.uses.0).contains_key(name)
     }
 
     /// Caches the counts of the tree `name`, which has `chunks` chunks.
@@ -142,7 +143,7 @@ impl Fs {
         let uses = self.deps.blocking.run(park).await?;
         // Do not cache fragmented counts. Reloading them from their file compacts them into few runs.
         if !uses.chunks.is_fragmented(chunks) {
-            self.shared.uses.insert(name, uses);
+            self.uses.insert(name, uses);
         }
         Ok(())
     }
@@ -153,7 +154,7 @@ impl Fs {
         let chunks = DistinctChunks::new(&self.deps.scratch);
         let empty = TreeUses { roots: None, chunks, has_gaps: false, saved: None };
         let Some(roots) = roots else { return Ok(empty) };
-        if let Some(cached) = self.shared.uses.take(&nodes.name)
+        if let Some(cached) = self.uses.take(&nodes.name)
             && let Ok(uses) = self.recount(nodes, cached, roots).await
         {
             return Ok(uses);
@@ -191,14 +192,14 @@ impl Fs {
     /// Loads the saved counts of `name`, if those of `wanted` can be derived from them.
     async fn load_uses(&self, name: &str, wanted: TreeRoots) -> Option<TreeUses> {
         let path = self.uses_path(name);
-        let fs = self.clone();
+        let trees = self.clone();
         let load = move || {
             // The wanted tree may be unpublished, like the revisions that an erasure derives from each other.
             let is_wanted = SavedChunks::peek_label(&path).is_ok_and(|label| label == label_of(wanted));
-            if !is_wanted && !fs.is_of_retained_version(&path) {
+            if !is_wanted && !trees.is_of_retained_version(&path) {
                 return None;
             }
-            let (saved, chunks) = or_log(SavedChunks::load(&path, DistinctChunks::new(&fs.deps.scratch)))?;
+            let (saved, chunks) = or_log(SavedChunks::load(&path, DistinctChunks::new(&trees.deps.scratch)))?;
             Some(TreeUses { roots: Some(roots_in(saved.label())?), chunks, has_gaps: false, saved: Some(saved) })
         };
         self.deps.blocking.run(load).await.ok()?
@@ -206,20 +207,16 @@ impl Fs {
 
     /// Returns whether the label of the counts file at `path` refers to a version that is still retained. Blocks.
     fn is_of_retained_version(&self, path: &Path) -> bool {
-        let Some(roots) = SavedChunks::peek_label(path).ok().as_ref().and_then(roots_in) else { return false };
-        let sealed = Cid { codec: Codec::Raw, ..roots.content };
-        let mut versions =
-            [roots.content, sealed].into_iter().flat_map(|root| self.deps.catalogue.all_with_root(&root));
-        versions.any(|version| !version.removed && version.lineage.attributes == roots.attributes)
+        SavedChunks::peek_label(path).ok().as_ref().and_then(roots_in).is_some_and(&self.deps.is_kept)
     }
 
     /// Deletes the counts files of versions that are no longer retained. Counts that are still in use are written again
     /// at the next save.
     pub(crate) async fn prune_uses(&self) {
-        let fs = self.clone();
+        let trees = self.clone();
         let prune = move || {
-            let paths = fs::read_dir(fs.uses_directory()).into_iter().flatten().flatten().map(|entry| entry.path());
-            for path in paths.filter(|path| !fs.is_of_retained_version(path)) {
+            let paths = fs::read_dir(trees.uses_directory()).into_iter().flatten().flatten().map(|entry| entry.path());
+            for path in paths.filter(|path| !trees.is_of_retained_version(path)) {
                 or_log(fs::remove_file(path));
             }
         };

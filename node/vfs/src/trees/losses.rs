@@ -9,8 +9,8 @@ use p2p_protocol::{
     dag::{ChildLink, DiffDepth, PathChange, decode},
 };
 
-use super::{DraftNodes, EditableTree, TreeComparer, TreePath, diff, roots};
-use crate::{Fs, Result};
+use super::{DraftNodes, OpenTree, TreeComparer, TreePath, Trees, diff};
+use crate::Result;
 
 /// Size threshold for an empty file. An empty file with a mode and a time is smaller, even when encrypted, and any
 /// non-empty file with a mode and a time is larger.
@@ -42,13 +42,13 @@ pub struct LostEntry {
     pub checkout: Option<TreePath>,
 }
 
-impl Fs {
+impl Trees {
     /// Compares `old` with the stored tree at `new`, which has the same key. Entries that are unchanged at another path
     /// are not lost. Cancel-safe.
     #[boxed]
-    pub async fn lost_entries(&self, old: &EditableTree, new: Cid) -> Result<Vec<LostEntry>> {
+    pub async fn lost_entries(&self, old: &dyn OpenTree, new: Cid) -> Result<Vec<LostEntry>> {
         let nodes = self.nodes(old);
-        let changes = diff(&nodes, old.root(), new).await?;
+        let changes = diff(&nodes, old.roots().content, new).await?;
         let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
         // git appends to this log whenever HEAD moves.
         let head_log = [".git", "logs", "HEAD"].map(str::to_owned);
@@ -86,16 +86,6 @@ impl Fs {
         };
         comparer.visit(starts, DiffDepth::Files, count).await?;
         Ok(lost)
-    }
-
-    /// Returns the files and links that differ between two versions with the same key, removals first. Cancel-safe.
-    #[boxed]
-    pub async fn changed_files(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
-        let nodes = self.nodes(new);
-        let mut changes =
-            TreeComparer::new(&nodes, &nodes).list(roots(old.root(), new.root()), DiffDepth::Files).await?;
-        changes.sort_by_key(|change| change.new.is_some());
-        Ok(changes)
     }
 
     /// Returns how `old` was lost, or `None` if `new` is just new content for the same file.

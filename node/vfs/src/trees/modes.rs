@@ -1,8 +1,6 @@
 //! Reads the modes and exclude patterns that a version's attribute tree records, and moves those modes into the nodes
 //! of content that leaves its attribute tree behind.
 
-use std::collections::BTreeMap;
-
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationOptions};
 use p2p_node_content::{
@@ -12,69 +10,18 @@ use p2p_node_content::{
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, Codec,
-    catalogue::Publication,
     dag::{ChildLink, decode, notable_mode},
 };
 
-use super::{DraftNodes, EditableTree, TreeDraft, TreePath};
-use crate::{Fs, Result, error::FsError, names::view::View, writer::commit::CopyWait};
+use super::{CopyWait, DraftNodes, OpenTree, TreeDraft, TreePath, Trees};
+use crate::{Result, error::FsError};
 
 const CONCURRENT_READS: usize = 64;
 
-/// Returns the root of a version's attribute tree. A two-way name has its state in that place.
-pub(crate) fn attribute_root(version: &Publication) -> Option<Cid> {
-    version.lineage.attributes.filter(|_| !version.lineage.has_state)
-}
-
-impl Fs {
-    /// Returns the exclude patterns that a version was read with.
-    ///
-    /// # Errors
-    /// Fails if they are unavailable. Patterns that are lost for good count as none.
-    #[boxed]
-    pub async fn stored_patterns(&self, version: &Publication) -> Result<Vec<String>> {
-        let Some(root) = attribute_root(version) else { return Ok(Vec::new()) };
-        let tree = self.open_content(version.clone())?;
-        let source = self.nodes(&tree).source;
-        let read =
-            async { Ok(AttributePlace::find(&source, root, &[], &tree.name).await?.read(&source, &tree.name).await?) };
-        match read.await {
-            Ok(node) => Ok(node.own.patterns),
-            Err(why) if self.is_lost(&why) => Ok(Vec::new()),
-            Err(why) => Err(why),
-        }
-    }
-
-    /// Returns the private and executable modes of a version, sorted by path.
-    ///
-    /// # Errors
-    /// As [`stored_patterns`](Self::stored_patterns).
-    #[boxed]
-    pub async fn stored_modes(&self, version: &Publication) -> Result<Vec<(TreePath, u32)>> {
-        let tree = self.open_content(version.clone())?;
-        let read = async {
-            let nodes = self.nodes(&tree);
-            let mut modes = BTreeMap::from_iter(recorded_modes(&nodes, attribute_root(version), &[]).await?);
-            // A mode at the root means that the attribute tree has them all.
-            if version.terms().policy.preserve && !modes.contains_key(&[][..]) {
-                modes.extend(self.modes_in_nodes(&nodes, tree.root()).await?);
-            }
-            if let Some(root) = View::of(self, tree.clone()).lookup(&[]).await?
-                && let Some(mode) =
-                    root.annotation.metadata.mode.and_then(|mode| notable_mode(mode, root.is_directory()))
-            {
-                modes.insert(Vec::new(), mode);
-            }
-            Ok(Vec::from_iter(modes))
-        };
-        // A version that records no modes must not keep an offline machine from adding the next one.
-        let has_none = attribute_root(version).is_none() && !version.terms().policy.preserve;
-        read.await.or_else(|why| if has_none || self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
-    }
-
+impl Trees {
     /// Returns the private and executable modes in the nodes of the tree at `root`. Reads the root of every entry that
     /// is not lost.
-    async fn modes_in_nodes(&self, nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<Vec<(TreePath, u32)>> {
+    pub(crate) async fn modes_in_nodes(&self, nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<Vec<(TreePath, u32)>> {
         let read = |cid: Cid| async move {
             let chunk = nodes.read(cid).await?;
             let node = nodes.valid(decode(&chunk))?;
@@ -111,8 +58,8 @@ impl Fs {
     /// # Errors
     /// Fails if a directory on the way to such an entry is unavailable, or if the store fails.
     #[boxed]
-    pub async fn link_with_modes(&self, tree: &EditableTree, path: &[String], link: ChildLink) -> Result<ChildLink> {
-        let Some(attributes) = attribute_root(&tree.head) else { return Ok(link) };
+    pub async fn link_with_modes(&self, tree: &dyn OpenTree, path: &[String], link: ChildLink) -> Result<ChildLink> {
+        let Some(attributes) = tree.attribute_root() else { return Ok(link) };
         // The attribute tree needs the path in the tree's own Unicode form. An unpublished entry has no attributes.
         let stored = match self.locate_entry(tree, path).await {
             Err(FsError::NotFound(_) | FsError::NotFolder(_)) => return Ok(link),
@@ -120,7 +67,7 @@ impl Fs {
         };
         let nodes = self.nodes(tree);
         let modes = recorded_modes(&nodes, Some(attributes), &stored).await?;
-        match self.put_modes_in_nodes(&nodes, link.cid, modes, tree.head.replicas).await? {
+        match self.put_modes_in_nodes(&nodes, link.cid, modes, tree.origin().replicas).await? {
             root if root == link.cid => Ok(link),
             root => nodes.link_to(root, None).await,
         }

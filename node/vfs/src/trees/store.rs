@@ -3,7 +3,10 @@
 use std::io;
 
 use futures::{StreamExt as _, stream};
-use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
+use p2p_node_cluster::copies::{
+    fetch::FetchJob,
+    replicate::{ReplicationJob, ReplicationOptions},
+};
 use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
@@ -12,11 +15,11 @@ use p2p_protocol::{
 };
 
 use super::{
-    DraftNodes, EditableTree,
+    DraftNodes, OpenTree, TreeDeps, Trees,
     kept_uses::TreeUses,
     uses::{TreeGain, add_difference},
 };
-use crate::{Fs, FsDeps, Result, error::FsError};
+use crate::{Result, error::FsError};
 
 /// Maximum number of changed chunks for which a manifest is edited in memory, using about 30 MiB. With more, it is
 /// rewritten from scratch.
@@ -40,28 +43,50 @@ impl From<Cid> for TreeRoots {
 }
 
 /// A tree whose chunks and manifest are stored.
-pub(crate) struct StoredTree {
+#[derive(Debug)]
+pub struct StoredTree {
     pub(crate) listing: ChunkListing,
     pub(crate) chunks: u64,
     pub(crate) size: u64,
 }
 
-impl Fs {
+/// How many copies a commit waits for. The default is the name's full number of copies.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct CopyWait {
+    /// The number of copies that is sufficient.
+    pub copies: Option<u8>,
+    /// Whether to store only on this node, without contacting any peer.
+    pub local: bool,
+    /// As [`ReplicationOptions::leaves_slow`].
+    pub leaves_slow: bool,
+}
+
+impl CopyWait {
+    /// For a background save that no command waits for. The resulting version is trusted as if it had all its copies.
+    pub const BACKGROUND: Self = Self { copies: None, local: false, leaves_slow: true };
+
+    /// Returns the options for a name with `wanted` copies.
+    pub fn replication(self, wanted: u8) -> ReplicationOptions {
+        ReplicationOptions { wanted, wait: self.copies, local: self.local, leaves_slow: self.leaves_slow }
+    }
+}
+
+impl Trees {
     /// Stores the chunks of the tree at `root` that are not in `old`, and its manifest. `is_sent` means that the chunks
     /// which are already stored have their copies, and need no confirmation.
     pub(crate) async fn store_tree(
         &self,
         nodes: &DraftNodes<FetchJob>,
-        mut old: Option<&EditableTree>,
+        mut old: Option<&dyn OpenTree>,
         root: TreeRoots,
         (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<StoredTree> {
-        let FsDeps { scratch, blocking, .. } = &*self.deps;
-        if let Some(EditableTree { head, .. }) = old.filter(|old| old.roots() == root) {
+        let TreeDeps { scratch, blocking, .. } = &*self.deps;
+        if let Some(old) = old.filter(|old| old.roots() == root) {
             confirm_root(nodes, root.content, job).await?;
-            return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
+            return Ok(old.stored());
         }
-        let roots = (old.map(EditableTree::roots), root);
+        let roots = (old.map(OpenTree::roots), root);
         let TreeGain { mut difference, mut growth, mut has_gaps } =
             self.confirm_gained(nodes, roots, (job, is_sent)).await?;
         // A replaced node is lost, so recount from scratch. If the new tree is complete, its manifest then lists no
@@ -72,8 +97,10 @@ impl Fs {
             has_gaps = false;
             old = None;
         }
-        let size = growth.saturating_add(old.map_or(0, |old| old.head.size).into()).clamp(0, u64::MAX.into()) as u64;
-        let uses = self.uses_of(nodes, old.map(EditableTree::roots)).await?;
+        let before = old.map(OpenTree::stored);
+        let size =
+            growth.saturating_add(before.as_ref().map_or(0, |old| old.size).into()).clamp(0, u64::MAX.into()) as u64;
+        let uses = self.uses_of(nodes, old.map(OpenTree::roots)).await?;
         let update = move |uses: &mut TreeUses| {
             let keys = difference.few_keys(MAX_MANIFEST_CHANGES);
             uses.advance(root, difference, has_gaps)?;
@@ -81,7 +108,7 @@ impl Fs {
         };
         let (mut uses, changes) = self.on_disk(uses, update).await?;
         let (listing, chunks) = if let Some(changes) = changes
-            && let Some(manifest) = old.and_then(|old| old.head.listing.prefix_tree(old.head.chunks))
+            && let Some(manifest) = before.and_then(|old| old.listing.prefix_tree(old.chunks))
             && let Some((manifest, made)) = edit_manifest(&nodes.source, manifest, changes).await
         {
             submit_all(made, job).await?;
@@ -101,15 +128,15 @@ impl Fs {
     /// others.
     pub(crate) async fn store_manifest(
         &self,
-        tree: &EditableTree,
+        tree: &dyn OpenTree,
         form: ManifestForm,
         job: &ReplicationJob,
     ) -> Result<()> {
-        let FsDeps { scratch, blocking, .. } = &*self.deps;
+        let TreeDeps { scratch, blocking, .. } = &*self.deps;
         let gain = self.confirm_gained(&self.nodes(tree), (None, tree.roots()), (job, true)).await?;
         let (_all, sorted) = self.on_disk(gain.difference, DistinctChunks::snapshot).await?;
         let scratch_error = |why| ReadError::scratch(scratch, &why).into();
-        let too_large = |_| FsError::TooLarge(tree.name.clone());
+        let too_large = |_| FsError::TooLarge(tree.name().to_owned());
         sorted.list_in_steps(form, blocking, |_, made| submit_all(made, job), scratch_error, too_large).await.map(drop)
     }
 
@@ -123,7 +150,7 @@ impl Fs {
         let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
         let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
         let TreeGain { difference, growth, has_gaps } = add_difference(nodes, roots, empty, disk, is_lost).await?;
-        if growth < 0 || self.has_waiting_removal(&nodes.name).await {
+        if growth < 0 {
             job.allow_reserve();
         }
         let (difference, mut gained) = self.on_disk(difference, DistinctChunks::snapshot).await?;
@@ -162,6 +189,11 @@ impl Fs {
     ) -> Result<(S, T)> {
         let done = self.deps.blocking.run(move || work(&mut state).map(|result| (state, result))).await?;
         Ok(done.map_err(|why| ReadError::scratch(&self.deps.scratch, &why))?)
+    }
+
+    pub(crate) async fn begin_job(&self, options: ReplicationOptions) -> Result<ReplicationJob> {
+        self.deps.replicate.check_disk()?;
+        Ok(self.deps.replicate.begin(options).await)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Publishes and confirms new versions. All frontends commit through this module.
 //!
 //! A [`whole`] tree, a set of [`edits`] and a two-way state each build their tree, and pass it to the shared commit
-//! [`body`]. [`NewVersion::publish`] then applies the name's policy and retention, and [`Fs::confirm`] stores the
+//! [`body`]. [`NewVersion::publish`] then applies the name's policy and retention, and [`Writer::confirm`] stores the
 //! publication on peers.
 
 mod body;
@@ -9,7 +9,7 @@ mod edits;
 mod whole;
 
 use p2p_node_cluster::{
-    copies::replicate::{ReplicationOptions, ReplicationReport},
+    copies::replicate::ReplicationReport,
     names::{
         catalogue::{PublicationDraft, now_milliseconds},
         catalogue_sync::Confirmation,
@@ -17,42 +17,26 @@ use p2p_node_cluster::{
 };
 use p2p_protocol::{
     PeerId,
-    catalogue::{
-        EntryKey, Lineage, MAX_VERSIONS, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent,
-        VersionTerms,
-    },
+    catalogue::{EntryKey, Lineage, MAX_VERSIONS, NamePolicy, Publication, SharedName, SoleWriter, VersionTerms},
     placement::EXTRA_CANDIDATES,
     replicate::QUICK_COPIES,
 };
 
 pub(crate) use self::{
     body::{BaseTrust, CommitTarget, VersionCommit},
-    edits::{CommandOrigin, EditSource, QueuedEdits, deleted},
+    edits::{CommandOrigin, EditSource, QueuedEdits},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use super::save_state::SaveState;
-use crate::{Fs, Result, error::FsError, history::rules::periods::RetentionRule, trees::Placed};
-
-/// How many copies a commit waits for. The default is the name's full number of copies.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct CopyWait {
-    /// The number of copies that is sufficient.
-    pub copies: Option<u8>,
-    /// Whether to store only on this node, without contacting any peer.
-    pub local: bool,
-    /// As [`ReplicationOptions::leaves_slow`].
-    pub leaves_slow: bool,
-}
-
-impl CopyWait {
-    /// For a background save that no command waits for. The resulting version is trusted as if it had all its copies.
-    pub const BACKGROUND: Self = Self { copies: None, local: false, leaves_slow: true };
-
-    /// Returns the options for a name with `wanted` copies.
-    pub fn replication(self, wanted: u8) -> ReplicationOptions {
-        ReplicationOptions { wanted, wait: self.copies, local: self.local, leaves_slow: self.leaves_slow }
-    }
-}
+use super::{
+    Writer,
+    hooks::{ComingCommit, FinishedCommit, PublishStep, ReplacedFiles, RetentionRule},
+    save_state::SaveState,
+};
+use crate::{
+    Result,
+    error::FsError,
+    trees::{CopyWait, Placed},
+};
 
 /// The result of a commit.
 #[derive(Clone, Debug)]
@@ -121,6 +105,7 @@ pub(crate) struct NewVersion {
     pub(crate) writer: Option<SoleWriter>,
     /// The version's terms. Their `policy` field is filled in on publication.
     pub(crate) terms: VersionTerms,
+    pub(crate) replaced: Option<ReplacedFiles>,
 }
 
 /// The choices that override what a new version would otherwise inherit.
@@ -142,68 +127,54 @@ pub(crate) struct VersionChoices {
 
 impl NewVersion {
     /// Publishes a version. The caller holds the name's lock.
-    pub(crate) async fn publish(self, fs: &Fs, choices: VersionChoices) -> Result<Publication> {
-        let Self { mut draft, writer, terms } = self;
+    pub(crate) async fn publish(self, writer: &Writer, choices: VersionChoices) -> Result<Publication> {
+        let Self { draft, writer: claim, terms, replaced } = self;
         let VersionChoices { rule, keep, preserve, copies, copied, time } = choices;
         let time = time.unwrap_or_else(now_milliseconds);
-        let catalogue = &fs.deps.catalogue;
+        let catalogue = &writer.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
         // A data directory restored from a backup must first receive its later versions and their policy from peers.
         catalogue.wait_for_first_catalogue_sync().await;
         let shared = catalogue.writable(&name);
-        match fs.continued(&shared, &draft.parent) {
-            Some(line) => fs.update_copy_setting(line, copies).await?,
-            None => fs.end_copy_settings(&shared).await?,
+        match writer.names().continued(&shared, &draft.parent) {
+            Some(line) => writer.update_copy_setting(line, copies).await?,
+            None => writer.end_copy_settings(&shared).await?,
         }
-        let inherited = fs.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
+        let inherited = writer.names().inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
         let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
         // Only a command is refused. A synced folder or a drive must keep saving, and has snapshots of older versions.
-        if writer.is_none() && fs.would_overflow(&shared, policy) {
+        if claim.is_none() && writer.would_overflow(&shared, policy) {
             return Err(FsError::TooManyVersions(name));
         }
         let rule = match keep {
             Some(keep) => RetentionRule::Exactly(keep),
-            None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
+            None => rule.unwrap_or(RetentionRule::of(claim.map(|claim| claim.kind), terms.is_edit)),
         };
         let wait = CopyWait { local: terms.is_uncopied, ..CopyWait::default() };
-        draft.keep = fs.past().retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
-        let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
-        // A `keep` of 0 means all versions, so it must not drop the snapshots of the oldest ones.
-        let has_count = keep.is_some_and(|keep| keep > 0);
-        let publish = async {
-            fs.expect_acknowledgement(EntryKey::named(&fs.local(), &name)).await;
-            let publication = catalogue.publish_marked(draft, lineage, time).await?;
-            if has_count {
-                fs.past().end_retention(&name).await?;
-            }
-            Ok(publication)
-        };
-        // Only a changed count lists the dropped versions as restorable. Repeating it, as a nightly add does, is
-        // routine pruning.
-        if has_count && keep != inherited.keep { fs.past().with_way_back(&name, publish).await } else { publish.await }
+        let line = writer.names().continued(&shared, &draft.parent);
+        let lineage = Lineage { writer: claim, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
+        let entry = EntryKey::named(&writer.names().local(), &name);
+        let publish: PublishStep<'_> = Box::new(move |keep| {
+            Box::pin(async move {
+                writer.expect_acknowledgement(entry).await;
+                Ok(catalogue.publish_marked(PublicationDraft { keep, ..draft }, lineage, time).await?)
+            })
+        });
+        let commit = ComingCommit { name: &name, line, rule, policy, keep, inherited, replaced, time, wait };
+        writer.deps.hooks.before_commit(writer, commit, publish).await
     }
 }
 
-impl Fs {
-    /// Returns the timeline that a version with this parent continues.
-    pub(crate) fn continued<'a>(&self, shared: &'a SharedName, parent: &VersionParent) -> Option<&'a Timeline> {
-        shared.timeline_of(shared.previous(&self.local(), parent)?)
-    }
-
+impl Writer {
     /// Returns whether another version would push a version that `policy` keeps out of this machine's catalogue entry.
     fn would_overflow(&self, shared: &SharedName, policy: NamePolicy) -> bool {
         policy.versions() > MAX_VERSIONS as u64
-            && shared.versions().filter(|version| version.publisher == self.local()).count() >= MAX_VERSIONS
+            && shared.versions().filter(|version| version.publisher == self.names().local()).count() >= MAX_VERSIONS
     }
 
-    /// Returns the policy that a version with this parent inherits.
-    pub(crate) fn inherited(&self, shared: &SharedName, parent: &VersionParent) -> Option<NamePolicy> {
-        match parent {
-            VersionParent::Everything => {
-                shared.active().map(|line| self.past().policy_of(line)).reduce(NamePolicy::stronger)
-            }
-            _ => self.continued(shared, parent).map(|line| self.past().policy_of(line)),
-        }
+    /// Shows a version that a synced folder or a drive has made to the floor above. The name's lock must not be held.
+    pub(crate) async fn after_commit(&self, commit: FinishedCommit<'_>) {
+        self.deps.hooks.after_commit(self, commit).await;
     }
 
     /// Stores a receipt's publication on the storing peers nearest to its catalogue entry. A named entry is also sent

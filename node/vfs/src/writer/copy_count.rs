@@ -9,8 +9,8 @@ use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::catalogue::{Publication, SharedName, Timeline};
 
-use super::commit::{CopyWait, Receipt};
-use crate::{Fs, Result, error::FsError};
+use super::{Writer, commit::Receipt};
+use crate::{Result, error::FsError, trees::CopyWait};
 
 /// The number of copies configured for a name.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub struct CopyCount {
     pub receipt: Option<Receipt>,
 }
 
-impl Fs {
+impl Writer {
     /// Returns the current version of the name `reference`, or of every name that this machine may change. Names in the
     /// trash are included, because they use space and `status` also reports their missing copies.
     ///
@@ -35,28 +35,29 @@ impl Fs {
     #[boxed]
     pub async fn find_whole_names(&self, reference: Option<String>) -> Result<Vec<Publication>> {
         let Some(reference) = reference else {
-            let mut all: Vec<_> = self.all_names().await.try_collect().await?;
+            let mut all: Vec<_> = self.names().all_names().await.try_collect().await?;
             let mut listed: HashSet<_> = all.iter().map(|current| current.name.clone()).collect();
-            for line in self.trashed().await {
+            for line in self.names().trashed().await {
                 if listed.insert(line.current().name.clone()) {
                     all.push(line.current().clone());
                 }
             }
-            all.retain(|current| current.name.is_some() && self.may_change(current));
+            all.retain(|current| current.name.is_some() && self.names().may_change(current));
             return Ok(all);
         };
-        self.refresh(std::slice::from_ref(&reference)).await;
-        let shared = self.writable(&composed(&reference));
+        self.names().refresh(std::slice::from_ref(&reference)).await;
+        let shared = self.names().writable(&composed(&reference));
         if shared.active().next().is_none()
             && let Some(trashed) = shared.timelines().iter().find(|line| line.is_in_trash())
         {
             return Ok(vec![trashed.current().clone()]);
         }
         let plain = self.deps.inspect.disambiguate(&reference).await?;
-        let (version, path) = match self.find_after_catalogue_sync(&plain, || self.find_version(&plain)).await {
-            Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => return Err(FsError::Unnamed(reference)),
-            found => found?,
-        };
+        let (version, path) =
+            match self.names().find_after_catalogue_sync(&plain, || self.names().find_version(&plain)).await {
+                Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => return Err(FsError::Unnamed(reference)),
+                found => found?,
+            };
         if !path.is_empty() {
             return Err(ReadError::PathNotAllowed(reference).into());
         }
@@ -87,14 +88,14 @@ impl Fs {
     /// Fails if this machine may not change the name.
     #[boxed]
     pub async fn set_copy_count(&self, version: &Publication, copies: u8) -> Result<CopyCount> {
-        if !self.may_change(version) {
-            self.check_claim(version, None)?;
+        if !self.names().may_change(version) {
+            self.names().check_claim(version, None)?;
         }
         let line = self.with_latest_setting(version).await?;
         let before = line.versions().iter().filter(|old| old.is_content()).map(|old| old.replicas).max();
         let note = self.deps.catalogue.set_copies(&line, Some(copies)).await?;
         // Also update earlier folders of this name that are in the trash, because no reference can select them.
-        let shared = self.writable(&note.label);
+        let shared = self.names().writable(&note.label);
         for trashed in shared.timelines().iter().filter(|other| other.is_in_trash() && **other != line) {
             self.deps.catalogue.set_copies(trashed, Some(copies)).await?;
         }
@@ -109,8 +110,12 @@ impl Fs {
     /// Returns the timeline of `version`, after asking the peers for its latest copy setting.
     async fn with_latest_setting(&self, version: &Publication) -> Result<Timeline> {
         let name = version.name.clone().unwrap_or_default();
-        let line =
-            self.named(&name).timeline_of(version).filter(|line| line.is_active() || line.is_in_trash()).cloned();
+        let line = self
+            .names()
+            .named(&name)
+            .timeline_of(version)
+            .filter(|line| line.is_active() || line.is_in_trash())
+            .cloned();
         let line = line.ok_or(FsError::Changed(name))?;
         for entry in self.deps.catalogue.copy_setting_entries(&line) {
             self.deps.catalogue_sync.refresh(&entry).await;

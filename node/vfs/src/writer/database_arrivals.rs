@@ -11,8 +11,9 @@ use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{Cid, two_way::DatabaseLog};
 use tokio::time::Instant;
 
+use super::Writer;
 use crate::{
-    Fs, Result,
+    Result,
     names::database::{DatabaseLogs, database_of_log, with_ending},
     trees::{TreeEdit, TreePath, WhenTaken, composed_path},
 };
@@ -100,7 +101,11 @@ impl DatabaseArrivals {
     }
 }
 
-impl Fs {
+impl Writer {
+    pub(crate) fn database_arrivals(&self) -> &DatabaseArrivals {
+        &self.shared.arrivals
+    }
+
     /// Returns `edits` plus a put for each log that arrived before its database, so that replacing the database does
     /// not remove that log.
     pub(crate) async fn with_early_logs(&self, name: &str, edits: &[TreeEdit]) -> Result<Vec<TreeEdit>> {

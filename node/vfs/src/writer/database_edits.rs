@@ -190,7 +190,7 @@ impl<'a> LogFollower<'a> {
 
     async fn are_database(&self, files: &[ChildLink], companions: &[CompanionFile]) -> Result<bool> {
         let links = files.iter().chain(companions.iter().map(|companion| &companion.link));
-        self.view.fs().are_database(self.nodes, &Vec::from_iter(links.map(|link| link.cid))).await
+        self.view.names().trees().are_database(self.nodes, &Vec::from_iter(links.map(|link| link.cid))).await
     }
 
     /// Returns the files that are named like logs of `path`, except those that the author's edits remove or move.

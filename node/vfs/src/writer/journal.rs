@@ -6,7 +6,7 @@
 //!
 //! A machine that is restored from a backup applies the backup's journal again, which can bring back a deleted file.
 
-mod devices;
+pub(crate) mod devices;
 mod needs;
 mod publish;
 pub mod record;
@@ -30,15 +30,16 @@ pub(crate) use self::{
     record::{JournalEntry, load},
 };
 use super::{
+    Writer,
     commit::Receipt,
     two_way::repositories_in,
     volume::{Volume, VolumeState},
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::login::LoginMark,
-    trees::{EditableTree, TreeEdit, TreePath},
+    names::{login::LoginMark, opening::EditableTree},
+    trees::{TreeEdit, TreePath},
 };
 
 /// Maximum number of unpublished writes per name, at about 400 bytes each. Only a very slow link can reach it.
@@ -96,7 +97,7 @@ pub fn protect_unpublished(store: &Store, references: &ReferenceTable) -> Result
     Ok(())
 }
 
-impl Fs {
+impl Writer {
     /// Returns the totals of all journals.
     pub fn unpublished(&self) -> UnpublishedWrites {
         let mut all = UnpublishedWrites::default();
@@ -136,10 +137,10 @@ impl Fs {
 impl Volume {
     /// Checks that a writer of this `kind` may add to the journal of `tree`, to which `state` has just been updated.
     pub(crate) fn check_journal(&self, state: &VolumeState, tree: &EditableTree, kind: WriterKind) -> Result<()> {
-        self.fs.check_claim(&tree.head, Some(kind))?;
+        self.writer.names().check_claim(&tree.head, Some(kind))?;
         // Unpublished restic writes claim the name too.
         if state.journal.back().is_some_and(|entry| entry.kind == WriterKind::Restic && kind != entry.kind) {
-            let machine = self.fs.machine_name(&self.fs.local());
+            let machine = self.writer.names().machine_name(&self.writer.names().local());
             return Err(FsError::OtherWriter {
                 name: self.name.clone(),
                 kind: WriterKind::Restic,
@@ -150,15 +151,15 @@ impl Volume {
         if state.journal.len() >= MAX_UNPUBLISHED {
             return Err(FsError::Busy);
         }
-        self.fs.check_key_of(tree, state.needs_sealing)?;
-        self.fs.deps.catalogue.check_quota(Some(&tree.name), 1)?;
-        Ok(self.fs.deps.replicate.check_disk()?)
+        self.writer.names().check_key_of(tree, state.needs_sealing)?;
+        self.writer.deps.catalogue.check_quota(Some(&tree.name), 1)?;
+        Ok(self.writer.deps.replicate.check_disk()?)
     }
 
     /// Applies the edits of `write` atomically and durably. Once begun, the write completes even if the caller is
     /// cancelled. After a store error, the write may still be published.
     pub(crate) async fn write(&self, seen: EditableTree, kind: WriterKind, write: JournalWrite) -> Result<Receipt> {
-        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, write)).await;
+        let written = self.writer.deps.tasks.graceful_task(self.clone().append(seen, kind, write)).await;
         written.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
     }
 
@@ -202,7 +203,7 @@ impl Volume {
             kind,
             wrapped_key: tree.head.wrapped_key,
             replicas: tree.head.replicas,
-            time: self.fs.deps.references.local_time(),
+            time: self.writer.deps.references.local_time(),
             expects,
             edits,
             at: Instant::now(),
@@ -212,10 +213,10 @@ impl Volume {
         // The record is queued under the lock, which preserves the order. The disk sync is awaited outside the lock, so
         // that concurrent writes share it.
         let sequence = entry.sequence;
-        let discards = self.fs.deps.store.discards();
-        let mut saving = pin!(maybe_done(self.fs.deps.store.log_record(entry.key(), entry.encode())));
+        let discards = self.writer.deps.store.discards();
+        let mut saving = pin!(maybe_done(self.writer.deps.store.log_record(entry.key(), entry.encode())));
         let _queued = poll!(unconstrained(saving.as_mut()));
-        self.fs.count_write(&entry);
+        self.writer.count_write(&entry);
         state.view = Some(view);
         state.journal.push_back(entry);
         if !std::mem::replace(&mut state.has_publisher_task, true) {
@@ -224,7 +225,7 @@ impl Volume {
         drop(state);
         saving.as_mut().await;
         let saved = saving.take_output().unwrap_or(Ok(()));
-        if saved.is_err() && self.fs.deps.store.discards() != discards {
+        if saved.is_err() && self.writer.deps.store.discards() != discards {
             self.withdraw(sequence).await;
         }
         saved?;
@@ -238,6 +239,6 @@ impl Volume {
         let mut state = self.state.lock().await;
         state.journal.retain(|entry| entry.sequence != sequence);
         state.view = None;
-        self.fs.count_journal(&self.name, &state.journal, None);
+        self.writer.count_journal(&self.name, &state.journal, None);
     }
 }

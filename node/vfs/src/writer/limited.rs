@@ -11,20 +11,19 @@ use std::collections::BTreeSet;
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
-use p2p_protocol::{
-    Cid,
-    catalogue::Publication,
-    dag::{DiffDepth, PathChange},
-};
+use p2p_protocol::{Cid, catalogue::Publication};
 
 pub(crate) use self::landmarks::LandmarkCache;
 use self::landmarks::{TreeLandmarks, folded_path, is_reserved};
-use super::commit::{NewRoot, WholeTree};
+use super::{
+    Writer,
+    commit::{NewRoot, WholeTree},
+};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::{anchor::PathAnchor, view::View},
-    trees::{EditableTree, TreeComparer, TreeEdit, TreePath, join_path, roots},
+    names::view::View,
+    trees::{TreeEdit, TreePath, join_path},
 };
 
 /// Maximum number of symbolic links followed in one path, as on Linux.
@@ -66,88 +65,13 @@ fn check_touched(name: &str, touched: &[TouchedPath<'_>], protected: &[TreePath]
     Ok(())
 }
 
-impl Fs {
-    pub(crate) fn is_limited(&self) -> bool {
-        self.login.as_ref().is_some_and(|login| login.is_limited())
-    }
-
-    /// Returns the anchor that limits this handle's login to some versions of `name`.
-    pub(crate) fn grant_for(&self, name: &str) -> Option<&PathAnchor> {
-        self.login.as_ref()?.grants().iter().find(|grant| grant.has_name(name))
-    }
-
-    /// Returns whether this handle's login may read `version`.
-    pub fn may_see(&self, version: &Publication) -> bool {
-        let grants = self.login.as_ref().map_or(&[][..], |login| login.grants());
-        grants.is_empty() || grants.iter().any(|grant| grant.shows(version))
-    }
-
-    /// Returns whether every version that `reference` can resolve to, however a command reads it, is one that the
-    /// `grants` show. A reference that resolves to nothing passes.
-    #[boxed]
-    pub async fn is_granted(&self, reference: &str, grants: &[PathAnchor]) -> bool {
-        let fs = self.without_login();
-        let shows = |version: &Publication| grants.iter().any(|grant| grant.shows(version));
-        for reading in [reference.to_owned()].into_iter().chain(fs.deps.inspect.machine_reading(reference)) {
-            if let Some((current, batch, _)) = fs.past().find_in_trash(&reading).await {
-                if grants.iter().any(|grant| grant.shows(&current) && grant.shows_number(batch.name.version)) {
-                    continue;
-                }
-                return false;
-            }
-            let is_shown = match fs.find_version(&reading) {
-                Ok((version, _)) => shows(&version),
-                // A drive chooses one of the folders, and commands fail or choose this machine's own.
-                Err(ReadError::Ambiguous { name, .. }) => {
-                    let is_bare = fs.deps.inspect.numbered_path(&reading).is_none();
-                    is_bare && fs.view(&name).await.is_ok_and(|view| shows(&view.tree().head))
-                }
-                Err(_) => true,
-            };
-            if !is_shown {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Returns whether `reference` is a dropped version that this handle's login may see.
-    pub fn can_restore_dropped(&self, reference: &str) -> bool {
-        self.past().find_dropped(reference).is_ok_and(|found| found.is_some())
-    }
-
-    /// Checks that this handle's login may remove or rename the name of `version`.
-    pub(crate) fn check_limited_top(&self, version: &Publication) -> Result<()> {
-        if self.is_limited() { Err(FsError::TopFolder(version.name.clone().unwrap_or_default())) } else { Ok(()) }
-    }
-
-    /// Returns whether a reference gives access only to content of a current version. The name need not exist.
-    #[boxed]
-    pub async fn shows_only_current(&self, reference: &str) -> bool {
-        let (version, path) = match self.find_version(reference) {
-            Ok(found) => found,
-            Err(ReadError::UnknownName(_) | ReadError::NotCidOrName(_) | ReadError::Ambiguous { .. }) => {
-                return self.past().find_in_trash(reference).await.is_none();
-            }
-            Err(_) => return false,
-        };
-        let shared = self.deps.catalogue.shared(&version.subject());
-        let Some(line) = shared.timeline_of(&version).filter(|line| line.is_active()) else { return false };
-        if line.heads().any(|head| head.root == version.root) {
-            return self.past().find_in_trash(reference).await.is_none();
-        }
-        // Allow an older version if the path is unchanged. A web page reads from the version that it opened, and a
-        // video must keep playing when another file changes.
-        let [old, new] = [self.link_in(&version, &path).await, self.link_in(line.current(), &path).await];
-        matches!((old, new), (Ok(Some(old)), Ok(Some(new))) if old.cid == new.cid)
-    }
-
+impl Writer {
     /// Refuses a limited login's write to a path with a reserved file name, before any content is read.
     ///
     /// # Errors
     /// [`FsError::Protected`].
     pub fn check_limited_path(&self, path: &[String]) -> Result<()> {
-        if self.is_limited() && path.iter().any(|name| is_reserved(name)) {
+        if self.names().is_limited() && path.iter().any(|name| is_reserved(name)) {
             return Err(FsError::Protected(path.join("/")));
         }
         Ok(())
@@ -161,7 +85,7 @@ impl Fs {
             if let TreeEdit::Put { path, link, .. } = edit
                 && !files.contains(&link.cid)
             {
-                arriving.scan(self, &self.nodes(view.tree()), path, link.cid).await?;
+                arriving.scan(self, &self.trees().nodes(view.tree()), path, link.cid).await?;
             }
         }
         self.check_in_view(view, &touched_by(edits), arriving).await
@@ -173,7 +97,7 @@ impl Fs {
         let name = whole.request.name.as_deref().unwrap_or_default();
         let is_new = whole.known_roots.is_empty();
         // A new folder in the place of the login's removed one would end its grant.
-        if self.grant_for(name).is_some_and(|grant| !grant.is_unbound()) {
+        if self.names().grant_for(name).is_some_and(|grant| !grant.is_unbound()) {
             return Err(FsError::TopFolder(name.to_owned()));
         }
         let mut landmarks = TreeLandmarks::default();
@@ -181,7 +105,7 @@ impl Fs {
             NewRoot::Empty if is_new => {}
             NewRoot::Copy(source) if is_new => self.check_limited_name(source).await?,
             NewRoot::Folder { root, .. } if is_new => {
-                let nodes = self.new_nodes(name, whole.replicas, whole.key.clone());
+                let nodes = self.trees().new_nodes(name, whole.replicas, whole.key.clone());
                 landmarks.scan(self, &nodes, &[], root.content).await?;
             }
             // No frontend lets a limited login replace a whole tree.
@@ -196,39 +120,34 @@ impl Fs {
     /// Checks that `version` contains no protected path, so that a limited login may create it as a whole name.
     #[boxed]
     async fn check_limited_name(&self, version: &Publication) -> Result<()> {
-        let tree = self.open_version(version.clone())?;
+        let tree = self.names().open_version(version.clone())?;
         check_touched(&tree.name, &[TouchedPath::TOP], &self.landmarks_of(&tree).await?.protected())
     }
 
     /// Checks that a limited login may make every change that restoring `version` would cause.
     #[boxed]
     pub(crate) async fn check_limited_restore(&self, version: &Publication) -> Result<()> {
-        if !self.is_limited() {
+        if !self.names().is_limited() {
             return Ok(());
         }
-        if !self.may_see(version) {
+        if !self.names().may_see(version) {
             return Err(ReadError::UnknownName(version.name.clone().unwrap_or_default()).into());
         }
         let shared = self.deps.catalogue.shared(&version.subject());
         let Some(line) = shared.timeline_of(version).filter(|line| line.is_active()) else {
             return self.check_limited_name(version).await;
         };
-        let restored = self.open_version(version.clone())?;
+        let restored = self.names().open_version(version.clone())?;
         let heads = Vec::from_iter(line.heads().cloned());
         for head in heads {
-            let head = self.open_version(head)?;
-            let changes = self.topmost_changes(&head, &restored).await?;
+            let head = self.names().open_version(head)?;
+            let changes = self.trees().topmost_changes(&head, &restored).await?;
             let touched =
                 Vec::from_iter(changes.iter().map(|change| TouchedPath { path: &change.path, is_deep: true }));
             let arriving = self.landmarks_of(&restored).await?;
-            self.check_in_view(&View::of(self, head), &touched, arriving).await?;
+            self.check_in_view(&View::of(self.names(), head), &touched, arriving).await?;
         }
         Ok(())
-    }
-
-    pub(crate) async fn topmost_changes(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
-        let starts = roots(old.root(), new.root());
-        TreeComparer::new(&self.nodes(old), &self.nodes(new)).list(starts, DiffDepth::Topmost).await
     }
 
     /// Checks the `touched` paths against the protected paths of the view and of the incoming content, whose

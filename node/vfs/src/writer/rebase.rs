@@ -22,16 +22,16 @@ use p2p_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    commit::{CommitTarget, CopyWait, EditSource, NewVersion, Receipt, VersionChoices, VersionCommit},
+    commit::{CommitTarget, EditSource, NewVersion, Receipt, VersionChoices, VersionCommit},
+    hooks::RetentionRule,
     volume::{Publisher, Volume},
 };
 use crate::{
     Result,
     error::FsError,
-    history::rules::periods::RetentionRule,
     names::notices::FsNotice,
     records::KeyedByName as _,
-    trees::{PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
+    trees::{CopyWait, PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
 };
 
 const UNSETTLED: RecordTable<UnsettledRecord> = RecordTable::json(RecordKind::Unsettled)
@@ -142,7 +142,7 @@ struct EditSettler {
 impl Worker for EditSettler {
     async fn round(&mut self) -> RoundOutcome {
         let volume = &self.volume;
-        let deps = &volume.fs.deps;
+        let deps = &volume.writer.deps;
         deps.inspect.wait_for_catalogue().await;
         // Copy the list before asking, because the answer says nothing about versions published in the meantime.
         let mut confirmed = volume.publisher.lock().await.unsettled.clone();
@@ -162,7 +162,7 @@ impl Worker for EditSettler {
             volume.is_unsettled.store(false, Ordering::Relaxed);
             return Ok(NextRound::Never);
         }
-        settled.map_err(|error| volume.fs.setback(error))?;
+        settled.map_err(|error| volume.writer.names().setback(error))?;
         if !is_fresh && confirmed.is_empty() {
             return Err(Setback::no_quorum());
         }
@@ -185,13 +185,13 @@ impl Volume {
             root: new.draft.root,
             base: (base.publisher, base.version, base.root),
             is_on_disk: new.terms.is_provisional,
-            since: LocalTime(self.fs.now()),
+            since: LocalTime(self.writer.names().now()),
         };
         // If a crash prevents the publication, this record is removed at the next attempt to settle it.
         if version.is_on_disk {
             self.save_changes(&version, changes.unwrap_or_default()).await?;
         }
-        let published = new.publish(&self.fs, VersionChoices::default()).await;
+        let published = new.publish(&self.writer, VersionChoices::default()).await;
         match &published {
             Ok(_) => publisher.unsettled.push(version),
             Err(_) => self.forget(vec![version]).await?,
@@ -226,18 +226,18 @@ impl Volume {
             let record = UnsettledRecord { name, sequence, root, base, since: version.since.0, changes };
             (self.record_key(version, &part.to_be_bytes()), Some(UNSETTLED.encode(&record)))
         };
-        self.fs.deps.store.change_records((0..).zip(parts).map(record).collect()).await
+        self.writer.deps.store.change_records((0..).zip(parts).map(record).collect()).await
     }
 
     /// Returns the changes of `versions`, of which `own` is the last, in order.
     async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<PathChange>> {
-        let tree = self.fs.open_version(own.clone())?;
-        let saved = UNSETTLED.list(&self.fs.deps.store, &UNSETTLED.key(&self.name, &[]))?;
+        let tree = self.writer.names().open_version(own.clone())?;
+        let saved = UNSETTLED.list(&self.writer.deps.store, &UNSETTLED.key(&self.name, &[]))?;
         let mut changes = Vec::new();
         for version in versions {
             if !version.is_on_disk {
                 let [old, new] = [version.base.2, version.root].map(|root| Cid { codec: tree.root().codec, ..root });
-                changes.extend(diff(&self.fs.nodes(&tree), old, new).await?);
+                changes.extend(diff(&self.writer.trees().nodes(&tree), old, new).await?);
                 continue;
             }
             let first = saved.partition_point(|(_, part)| part.sequence < version.sequence);
@@ -250,7 +250,7 @@ impl Volume {
     }
 
     async fn forget(&self, versions: Vec<UnsettledVersion>) -> Result<(), StoreError> {
-        let (store, mut removals) = (&self.fs.deps.store, Vec::new());
+        let (store, mut removals) = (&self.writer.deps.store, Vec::new());
         for version in versions.iter().filter(|version| version.is_on_disk) {
             for record in UNSETTLED.each_readable(store, &self.record_key(version, &[])) {
                 removals.push((record?.0, None));
@@ -262,9 +262,11 @@ impl Volume {
     /// Starts the task that settles this name's versions, unless it is already running.
     pub(crate) fn watch_unsettled(&self) {
         if !self.is_unsettled.swap(true, Ordering::Relaxed) {
-            let plan =
-                WorkerPlan { first: NextRound::Pending(GOSSIP_TIME), ..self.fs.worker_plan("settler", &self.name) };
-            self.fs.deps.tasks.drive(plan, EditSettler { volume: self.clone() });
+            let plan = WorkerPlan {
+                first: NextRound::Pending(GOSSIP_TIME),
+                ..self.writer.names().worker_plan("settler", &self.name)
+            };
+            self.writer.deps.tasks.drive(plan, EditSettler { volume: self.clone() });
         }
     }
 
@@ -277,9 +279,9 @@ impl Volume {
     /// If the current version contains this machine's edits, stops tracking those up to the sequence number
     /// `confirmed`. Otherwise rebases them.
     async fn settle(&self, publisher: &mut Publisher, confirmed: Option<u64>) -> Result<()> {
-        let (catalogue, name) = (&self.fs.deps.catalogue, self.published_name());
+        let (catalogue, name) = (&self.writer.deps.catalogue, self.published_name());
         while let Some(last) = publisher.unsettled.last() {
-            let key = EntryKey::named(&self.fs.local(), &name);
+            let key = EntryKey::named(&self.writer.names().local(), &name);
             if catalogue.ledger().is_renumbering(&key).await {
                 return Ok(());
             }
@@ -305,7 +307,7 @@ impl Volume {
     }
 
     fn own_version<'a>(&self, line: &'a Timeline, root: Cid) -> Option<&'a Publication> {
-        line.by(self.fs.local()).find(|own| own.is_content() && own.root == root)
+        line.by(self.writer.names().local()).find(|own| own.is_content() && own.root == root)
     }
 
     /// Reapplies the unsettled changes, up to the version `own`, to the current version of `line`.
@@ -322,14 +324,19 @@ impl Volume {
         let is_applied = is_change_of_head && own.wrapped_key == current.wrapped_key && {
             let changes = self.changes_of(lacking, own).await;
             match self.apply_again(publisher, current, own, changes).await {
-                Err(why) if self.fs.is_lost(&why) || matches!(why, FsError::NotFolder(_) | FsError::NoKey(_)) => false,
+                Err(why)
+                    if self.writer.trees().is_lost(&why)
+                        || matches!(why, FsError::NotFolder(_) | FsError::NoKey(_)) =>
+                {
+                    false
+                }
                 // Never apply only the readable part of the changes. A conflict keeps both versions intact.
                 Err(FsError::Store(StoreError::Unreadable(_))) => false,
                 applied => applied?,
             }
         };
         if !is_applied {
-            self.fs.give_notice(FsNotice::Conflict { name: self.published_name() }).await?;
+            self.writer.names().give_notice(FsNotice::Conflict { name: self.published_name() }).await?;
         }
         Ok(())
     }
@@ -343,19 +350,19 @@ impl Volume {
         changes: Result<Vec<PathChange>>,
     ) -> Result<bool> {
         let groups: Vec<_> = changes?.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
-        let head = self.fs.open_version(head.clone())?;
+        let head = self.writer.names().open_version(head.clone())?;
         let committing = self.commit_edits(publisher, &head, &groups, CopyWait::default(), EditSource::Rebase(own));
         let receipt = Box::pin(committing).await?;
         let is_whole = receipt.placed.iter().all(Result::is_ok);
-        let fs = self.fs.clone();
-        drop(self.fs.deps.tasks.task(async move { fs.confirm(receipt, CopyWait::default()).await }));
+        let writer = self.writer.clone();
+        drop(self.writer.deps.tasks.task(async move { writer.confirm(receipt, CopyWait::default()).await }));
         Ok(is_whole)
     }
 
     /// Forwards the changes of `versions` to the new name, if they revived the old name of a renamed folder. Returns
     /// whether all changes applied, in which case the old name is removed again. Otherwise both names remain.
     async fn follow_rename(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<bool> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         let Some(mark) = line.versions().iter().find(|version| version.lineage.trash) else { return Ok(false) };
         // The old name must differ from the last version that the renaming machine knew by these changes only.
         let first = versions.iter().rposition(|version| version.has_base_in(line, mark, own.publisher));
@@ -364,60 +371,63 @@ impl Volume {
         if !is_chain || own.continues(mark) || line.heads().any(|head| head != own) {
             return Ok(false);
         }
-        let renamed = fs.renamed_to(line).await;
+        let renamed = writer.names().renamed_to(line).await;
         let Some(renamed) = renamed.filter(|new| new.wrapped_key == own.wrapped_key && new.name != own.name) else {
             return Ok(false);
         };
         let changes = self.changes_of(lacking, own).await?;
         let groups: Vec<_> = changes.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
-        let receipt = match fs.forward_edits(&fs.open_version(renamed)?, &groups, EditSource::Rebase(own)).await {
-            Err(why) if fs.is_lost(&why) => return Ok(false),
-            forwarded => fs.confirm(forwarded?, CopyWait::default()).await,
+        let receipt = match writer
+            .forward_edits(&writer.names().open_version(renamed)?, &groups, EditSource::Rebase(own))
+            .await
+        {
+            Err(why) if writer.trees().is_lost(&why) => return Ok(false),
+            forwarded => writer.confirm(forwarded?, CopyWait::default()).await,
         };
         if receipt.placed.iter().any(Result::is_err) {
             let name = receipt.publication.name.unwrap_or_default();
-            fs.give_notice(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
+            writer.names().give_notice(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
             return Ok(false);
         }
         // This rename note redirects the writes that are still in the journal.
-        fs.deps.catalogue.note_rename(line, &receipt.publication).await?;
-        fs.withdraw(own.clone(), false).await?;
+        writer.deps.catalogue.note_rename(line, &receipt.publication).await?;
+        writer.withdraw(own.clone()).await?;
         Ok(true)
     }
 
     /// Handles an edit that cancelled a removal which its machine did not know of. If the name's content was freed
     /// meanwhile, publishes a version with only the files that `versions` wrote.
     async fn check_revived(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<()> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         let is_provisional = versions.iter().any(|version| version.is_on_disk);
         let was_withdrawn = line.versions().iter().any(|version| version.removed);
         if !is_provisional || !was_withdrawn || line.current() != own {
             return Ok(());
         }
-        match fs.renew(own, |_| true).await {
-            Err(why) if fs.is_lost(&why) => {}
+        match writer.names().renew(own, |_| true).await {
+            Err(why) if writer.trees().is_lost(&why) => {}
             renewed => return renewed.map(drop),
         }
-        let tree = fs.open_version(own.clone())?;
-        let mut nodes = fs.nodes(&tree);
+        let tree = writer.names().open_version(own.clone())?;
+        let mut nodes = writer.trees().nodes(&tree);
         let mut groups = Vec::new();
         for change in self.changes_of(versions, own).await? {
             match change.new {
-                Some(link) if !fs.is_stored(&nodes, &change.path, link, own.replicas).await? => {}
+                Some(link) if !writer.is_stored(&nodes, &change.path, link, own.replicas).await? => {}
                 _ => groups.push(vec![TreeEdit::Swap(change)]),
             }
         }
         let empty = nodes.write(DirectoryEditor::default()).await?.cid;
         let (nodes, root, _) = apply_groups(&nodes, empty, &groups, vec![Ok(Placed::default()); groups.len()]).await?;
         let parent = VersionParent::Edit(Box::new(own.clone()));
-        let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, CopyWait::default()));
+        let mut commit = VersionCommit::new(writer, CommitTarget::editing(&tree, parent, CopyWait::default()));
         let (draft, _) = commit.store(&nodes, root.into(), own.kind).await?;
         let new = commit.finish(draft, own.lineage.writer, true)?;
         // Keep only the new version, because the earlier ones are no longer readable.
         let choices = VersionChoices { rule: Some(RetentionRule::Exactly(1)), ..VersionChoices::default() };
-        let whole = new.publish(fs, choices).await?;
-        fs.give_notice(FsNotice::Revived { name: self.published_name() }).await?;
-        fs.confirm(Receipt::of(whole), CopyWait::default()).await;
+        let whole = new.publish(writer, choices).await?;
+        writer.names().give_notice(FsNotice::Revived { name: self.published_name() }).await?;
+        writer.confirm(Receipt::of(whole), CopyWait::default()).await;
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::catalogue::{EntryKey, Publication};
 
-use crate::Fs;
+use super::Writer;
 
 /// Maximum number of unacknowledged versions that `known_gaps` lists. The status shows no more than this, and each
 /// costs a read.
@@ -106,7 +106,7 @@ impl SaveState {
 
 const REPLICATED: SaveState = SaveState::Replicated(Proof(()));
 
-impl Fs {
+impl Writer {
     /// Returns the save state of everything that this machine has written to `name`, or to all names. Cancel-safe.
     #[boxed]
     pub async fn save_state(&self, name: Option<&str>, check: SaveCheck) -> SaveState {
@@ -120,7 +120,7 @@ impl Fs {
         let mut entries: BTreeSet<_> = names.iter().map(|name| self.own_entry(name)).collect();
         if name.is_none() {
             entries.extend(self.shared.acknowledgements.pending());
-            entries.extend(self.synced_sources().iter().map(|folder| self.own_entry(&folder.name)));
+            entries.extend(self.names().synced_sources().iter().map(|folder| self.own_entry(&folder.name)));
         }
         let mut state = REPLICATED;
         for entry in entries {
@@ -142,7 +142,7 @@ impl Fs {
             Some(entry) => Vec::from_iter(self.shared.acknowledgements.is_pending(&entry).then_some(entry)),
             None => self.shared.acknowledgements.pending(),
         };
-        let versions = pending.iter().filter_map(|entry| self.deps.catalogue.current(&self.local(), entry));
+        let versions = pending.iter().filter_map(|entry| self.deps.catalogue.current(&self.names().local(), entry));
         // The number of copies may have been lowered since the entry became pending.
         for version in versions.filter(|version| !self.wants_no_second_copy(version)).take(MAX_KNOWN_GAPS) {
             let name = version.name.unwrap_or(version.label);
@@ -166,7 +166,7 @@ impl Fs {
     }
 
     fn own_entry(&self, name: &str) -> EntryKey {
-        EntryKey::named(&self.local(), &self.published_form(name))
+        EntryKey::named(&self.names().local(), &self.names().published_form(name))
     }
 
     /// Returns whether this machine's own copy counts towards a version's number of copies.
@@ -181,7 +181,7 @@ impl Fs {
     fn is_only_storing_machine(&self) -> bool {
         self.counts_own_copy()
             && self.deps.locate.storing().iter().all(|(peer, ..)| !self.can_witness(peer))
-            && self.absent_members().is_empty()
-            && !self.is_joining()
+            && self.trees().attendance().absent_members().is_empty()
+            && !self.names().is_joining()
     }
 }

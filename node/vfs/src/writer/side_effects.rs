@@ -4,10 +4,8 @@
 
 use p2p_protocol::catalogue::{BaseVersion, SharedName, VersionParent};
 
-use crate::{
-    Fs,
-    trees::{TreeEdit, diff},
-};
+use super::Writer;
+use crate::trees::{TreeEdit, diff};
 
 /// Returns whether a path is an editor's lock or swap file, or a file manager's metadata file for a folder.
 pub fn is_side_effect(path: &[String]) -> bool {
@@ -27,11 +25,11 @@ pub(crate) fn has_only_side_effects(edits: &[TreeEdit]) -> bool {
     paths.peek().is_some() && paths.all(|path| is_side_effect(path))
 }
 
-impl Fs {
+impl Writer {
     /// Returns a parent that also continues the current version, if that version differs from `parent` only in
     /// side-effect files. Returns `None` if the two cannot be compared.
     pub(crate) async fn past_side_effects(&self, shared: &SharedName, parent: &VersionParent) -> Option<VersionParent> {
-        let previous = shared.previous(&self.local(), parent)?;
+        let previous = shared.previous(&self.names().local(), parent)?;
         let mut base = match parent {
             VersionParent::Folder(base) if base.root == previous.root => base.clone(),
             VersionParent::Unknown => BaseVersion::of(previous),
@@ -41,9 +39,9 @@ impl Fs {
         if !current.terms().is_edit || current.root == previous.root || current.wrapped_key != previous.wrapped_key {
             return None;
         }
-        let old = self.open_version(previous.clone()).ok()?;
-        let new = self.open_version(current.clone()).ok()?;
-        let changes = diff(&self.nodes(&new), old.root(), new.root()).await.ok()?;
+        let old = self.names().open_version(previous.clone()).ok()?;
+        let new = self.names().open_version(current.clone()).ok()?;
+        let changes = diff(&self.trees().nodes(&new), old.root(), new.root()).await.ok()?;
         if !changes.iter().all(|change| is_side_effect(&change.path)) {
             return None;
         }

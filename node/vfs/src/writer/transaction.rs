@@ -11,7 +11,7 @@ mod stage;
 use std::{future::pending, time::Duration};
 
 use p2p_node_cluster::copies::replicate::ReplicationReport;
-use p2p_node_content::{ingest::SentCopies, inspect::MAX_PATH_BYTES};
+use p2p_node_content::ingest::SentCopies;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
@@ -27,24 +27,22 @@ pub use self::{
     stage::{AddSource, StagedFile},
 };
 use super::{
-    commit::{CommandOrigin, CopyWait, NewRoot, Receipt, WholeCommit, WholeTree},
+    Writer,
+    commit::{CommandOrigin, NewRoot, Receipt, WholeCommit, WholeTree},
     database_edits::keep_databases_whole,
+    hooks::FinishedCommit,
     journal::{JournalWrite, WriteStep},
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    history::rewrites::RewriteWatch,
-    names::{claim::Author, database::DatabaseLogs, login::SpaceClaim, view::View},
-    trees::{EditableTree, Placed, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
+    names::{claim::Author, database::DatabaseLogs, login::SpaceClaim, opening::EditableTree, view::View},
+    trees::{CopyWait, Placed, TreeEdit, TreePath, TreeRoots, WhenTaken},
 };
 
 /// How long an answer about newer versions stays good for a commit. After longer work, another round trip hardly shows.
 const MAX_REFRESH_AGE: Duration = Duration::from_secs(2);
 
-/// Maximum number of entries checked for over-long paths when a directory moves to a longer path. An over-long path
-/// that this misses does not damage the name, but can be read only by a `get` of a folder above it.
-const MAX_EXAMINED: usize = 2048;
 /// Minimum number of copies for a restic write to succeed, if there are that many machines. A backup can thus continue
 /// while one of three machines is offline, and its data survives the loss of any one machine.
 const MIN_REPOSITORY_COPIES: u8 = 2;
@@ -79,7 +77,7 @@ enum TransactionBase {
 /// A set of changes to one name that are committed together. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct Transaction {
-    fs: Fs,
+    writer: Writer,
     author: Author,
     base: TransactionBase,
     wait: CopyWait,
@@ -98,10 +96,10 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    fn new(fs: &Fs, author: Author, base: TransactionBase) -> Self {
+    fn new(writer: &Writer, author: Author, base: TransactionBase) -> Self {
         let (wait, groups) = (CopyWait::default(), vec![Vec::new()]);
         Self {
-            fs: fs.clone(),
+            writer: writer.clone(),
             author,
             base,
             wait,
@@ -110,7 +108,7 @@ impl Transaction {
             groups,
             files: Vec::new(),
             read: Vec::new(),
-            discards: fs.deps.store.discards(),
+            discards: writer.deps.store.discards(),
         }
     }
 
@@ -140,9 +138,9 @@ impl Transaction {
     pub fn preserves(&self) -> bool {
         match &self.base {
             TransactionBase::Head(tree) => {
-                let shared = self.fs.writable(&tree.name);
+                let shared = self.writer.names().writable(&tree.name);
                 !self.omits_attributes
-                    && shared.timeline_of(&tree.head).is_some_and(|of| self.fs.past().policy_of(of).preserve)
+                    && shared.timeline_of(&tree.head).is_some_and(|of| self.writer.names().policy_of(of).preserve)
             }
             TransactionBase::Whole(whole) => whole.preserve,
         }
@@ -214,7 +212,7 @@ impl Transaction {
     /// Puts `logs` beside the SQLite database that is about to be put at `path`. They are its logs from the source
     /// location.
     pub fn put_logs(&mut self, path: &[String], logs: &DatabaseLogs) {
-        for edit in self.fs.puts_of_logs(self.name(), path, logs) {
+        for edit in self.writer.puts_of_logs(self.name(), path, logs) {
             self.push(edit);
         }
     }
@@ -268,16 +266,16 @@ impl Transaction {
         if self.previous().is_some_and(|head| head.lineage.has_state) {
             return Ok(None);
         }
-        self.fs.past().carry_device_files(&source.name, self.name()).await?;
+        self.writer.carry_device_files(&source.name, self.name()).await?;
         let target = async {
             let tree = match &self.base {
                 TransactionBase::Head(tree) if self.author == Author::Command => (**tree).clone(),
                 // An unpublished move may have changed the owner of the target directory.
-                _ => self.fs.published(self.name()).await.ok()?,
+                _ => self.writer.published(self.name()).await.ok()?,
             };
             Some((tree, path.to_vec()))
         };
-        self.fs.attributes_for_other_tree(source, from, target).await
+        self.writer.trees().attributes_for_other_tree(source, from, target).await
     }
 
     /// Stages the file `from` of `source`, which has the name's key, with the `mode` of the file that it is about to
@@ -360,14 +358,14 @@ impl Transaction {
     /// Asks the peers for newer versions now, rather than at the commit of a whole tree.
     #[boxed]
     pub async fn refresh(&mut self) {
-        let is_fresh = self.fs.deps.catalogue_sync.refresh(self.name()).await;
+        let is_fresh = self.writer.deps.catalogue_sync.refresh(self.name()).await;
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
     }
 
     /// Runs `work`, and meanwhile asks the peers for newer versions if the quorum may include another site. The commit
     /// of a whole tree then need not wait for that round trip, unless the answer is late or has grown old.
     async fn refresh_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let deps = &self.fs.deps;
+        let deps = &self.writer.deps;
         let is_named = self.whole().is_some_and(|whole| whole.request.name.is_some());
         let is_useful = is_named && !self.wait.local && deps.locate.has_other_site();
         let began = Instant::now();
@@ -391,12 +389,14 @@ impl Transaction {
     async fn check_limits(&self) -> Result<()> {
         let edits = self.groups.concat();
         let view = match &self.base {
-            TransactionBase::Whole(whole) => return self.fs.check_limited_tree(whole, &edits).await,
-            TransactionBase::Head(tree) if self.author == Author::Command => View::of(&self.fs, (**tree).clone()),
-            TransactionBase::Head(tree) => self.fs.view(&tree.name).await?,
+            TransactionBase::Whole(whole) => return self.writer.check_limited_tree(whole, &edits).await,
+            TransactionBase::Head(tree) if self.author == Author::Command => {
+                View::of(self.writer.names(), (**tree).clone())
+            }
+            TransactionBase::Head(tree) => self.writer.view(&tree.name).await?,
         };
         let files = Vec::from_iter(self.files.iter().map(|file| file.link.cid));
-        self.fs.check_limited_edits(&view, &edits, &files).await
+        self.writer.check_limited_edits(&view, &edits, &files).await
     }
 
     /// Commits the changes. With one group, the commit fails if that group fails. With several, the receipt has the
@@ -407,7 +407,7 @@ impl Transaction {
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
         // Staged chunks are synced only by the commit, so a disk that fails before its end may have discarded them.
-        let store = self.fs.deps.store.clone();
+        let store = self.writer.deps.store.clone();
         let discards = self.discards;
         store.check_discards(discards)?;
         let receipt = self.commit_within_limits(durability).await?;
@@ -417,12 +417,12 @@ impl Transaction {
 
     /// Makes the staged chunks durable without a commit.
     pub(crate) async fn sync_staged(&self) -> Result<()> {
-        self.fs.deps.store.sync_outbox().await?;
-        Ok(self.fs.deps.store.check_discards(self.discards)?)
+        self.writer.deps.store.sync_outbox().await?;
+        Ok(self.writer.deps.store.check_discards(self.discards)?)
     }
 
     async fn commit_within_limits(self, durability: Durability) -> Result<Receipt> {
-        let Some(login) = self.fs.login.clone() else { return self.commit_with_logs(durability).await };
+        let Some(login) = self.writer.names().login().cloned() else { return self.commit_with_logs(durability).await };
         if login.is_limited() {
             self.check_limits().await?;
         }
@@ -435,7 +435,7 @@ impl Transaction {
 
     /// Reserves space for content that was linked rather than staged. Even a copy uses space in the synced folders.
     fn claim_linked(&self) -> Result<SpaceClaim> {
-        let mut space = self.fs.claim_space();
+        let mut space = self.writer.names().claim_space();
         for edit in self.groups.iter().flatten() {
             match edit {
                 TreeEdit::Put { link, .. } if self.files.iter().all(|file| file.link.cid != link.cid) => {
@@ -453,22 +453,23 @@ impl Transaction {
         if self.whole().is_some() || !matches!(self.author, Author::Command | Author::Drive) {
             return self.commit_groups(durability).await;
         }
-        let fs = self.fs.clone();
+        let writer = self.writer.clone();
         let name = self.name().to_owned();
         // An empty placeholder does not count as an arrival for pairing databases with logs. The content that follows
         // it does.
         let brought = if self.has_only_empty_files() { Vec::new() } else { self.groups.concat() };
         for group in &mut self.groups {
-            *group = fs.with_early_logs(&name, group).await?;
+            *group = writer.with_early_logs(&name, group).await?;
         }
         if self.author == Author::Drive {
-            let view = fs.view(&name).await?;
+            let view = writer.view(&name).await?;
             let mut admitted = vec![Ok(Placed::default()); self.groups.len()];
-            self.groups = keep_databases_whole(&view, &fs.nodes(view.tree()), &self.groups, &mut admitted).await;
+            self.groups =
+                keep_databases_whole(&view, &writer.trees().nodes(view.tree()), &self.groups, &mut admitted).await;
             admitted.into_iter().try_for_each(|admitted| admitted.map(drop))?;
         }
         let receipt = self.commit_groups(durability).await?;
-        fs.shared.arrivals.note_edits(&name, &brought);
+        writer.shared.arrivals.note_edits(&name, &brought);
         Ok(receipt)
     }
 
@@ -481,10 +482,10 @@ impl Transaction {
         let is_empty = self.has_only_empty_files();
         // Do not check a first sync for mass rewrites, because its user has just chosen to replace the files.
         let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
-        let Self { fs, author, base, wait, mut groups, files, read, is_restore, .. } = self;
+        let Self { writer, author, base, wait, mut groups, files, read, is_restore, .. } = self;
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => {
-                WholeCommit { fs: &fs, whole: &whole, author, wait }.run(groups.concat()).await?
+                WholeCommit { writer: &writer, whole: &whole, author, wait }.run(groups.concat()).await?
             }
             (TransactionBase::Head(tree), Some(kind)) => {
                 let step = match author {
@@ -492,31 +493,37 @@ impl Transaction {
                     Author::Drive if is_empty => WriteStep::Placeholder,
                     _ => WriteStep::Any,
                 };
-                let write = JournalWrite { edits: groups.concat(), read, step, login: fs.login_mark() };
-                return fs.commit_write(*tree, kind, write, &files, durability).await;
+                let write = JournalWrite { edits: groups.concat(), read, step, login: writer.names().login_mark() };
+                return writer.commit_write(*tree, kind, write, &files, durability).await;
             }
             (TransactionBase::Head(tree), None) => {
-                fs.check_moves(&View::of(&fs, (*tree).clone()), &groups.concat()).await?;
+                writer.check_moves(&View::of(writer.names(), (*tree).clone()), &groups.concat()).await?;
                 let is_single = groups.len() == 1;
                 groups.retain(|group| !group.is_empty());
-                let device = fs.login_mark().map(|login| login.label);
+                let device = writer.names().login_mark().map(|login| login.label);
                 let origin = CommandOrigin { device: device.as_deref(), is_restore };
-                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait, origin).await?;
+                let receipt = writer.volume(&tree.name).edit(*tree, groups, wait, origin).await?;
                 if let (true, [Err(why)]) = (is_single, &receipt.placed[..]) {
                     return Err(why.clone());
                 }
                 receipt
             }
         };
-        let receipt = fs.confirm(receipt, wait).await;
-        if is_watched && let Some(name) = &receipt.publication.name {
-            RewriteWatch { fs: &fs, name }.examine(receipt.before.as_slice(), &receipt.publication, None).await;
+        let receipt = writer.confirm(receipt, wait).await;
+        if is_watched {
+            writer
+                .after_commit(FinishedCommit {
+                    heads: receipt.before.as_slice(),
+                    version: &receipt.publication,
+                    drive: None,
+                })
+                .await;
         }
         Ok(receipt)
     }
 }
 
-impl Fs {
+impl Writer {
     /// Commits a write of a drive or of restic through the journal.
     async fn commit_write(
         &self,
@@ -530,7 +537,9 @@ impl Fs {
         let wanted = if is_repository && !files.is_empty() { tree.head.replicas } else { 0 };
         files.iter().try_for_each(|file| self.check_copies(file.report.min, wanted, &file.report))?;
         // A restic index or snapshot must not refer to a pack file that is lost.
-        if let Some(path) = self.unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies) {
+        if let Some(path) =
+            self.names().unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies)
+        {
             return Err(FsError::AfterLoss(path));
         }
         if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
@@ -559,7 +568,7 @@ impl Fs {
             self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;
         }
         // Check again, because publishing may have detected a loss.
-        match self.unseen_loss(&volume.name)? {
+        match self.names().unseen_loss(&volume.name)? {
             Some(path) if wanted > 0 && durability == Durability::Copies => Err(FsError::AfterLoss(path)),
             _ => Ok(receipt),
         }
@@ -572,7 +581,7 @@ impl Fs {
         }
         let has_full_peer = locate.storing().iter().any(|(_, _, flags)| flags.full && !flags.failing);
         let are_full = locate.missing().is_empty() && (has_full_peer || report.met_full_peer);
-        Err(FsError::NoSecondCopy { are_full, reasons: self.describe_failures(&report.failures) })
+        Err(FsError::NoSecondCopy { are_full, reasons: self.names().describe_failures(&report.failures) })
     }
 
     async fn check_moves(&self, view: &View, edits: &[TreeEdit]) -> Result<()> {
@@ -582,24 +591,5 @@ impl Fs {
             }
         }
         Ok(())
-    }
-}
-
-impl View {
-    /// Checks that no path below `from` becomes too long if that entry is moved to the path `to` in `name`.
-    ///
-    /// # Errors
-    /// [`FsError::BadPath`] if a path would be too long.
-    #[boxed]
-    pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
-        let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
-        if growth == 0 || self.lookup(from).await?.is_none_or(|entry| entry.kind != ContentKind::Directory) {
-            return Ok(());
-        }
-        let is_too_long = |path: &[String], _: &_| join_path(&self.tree().name, path).len() + growth > MAX_PATH_BYTES;
-        // Ignore read errors, so that unreadable content does not prevent its folder from being moved.
-        let found: Option<TreePath> = self.search(from, MAX_EXAMINED, is_too_long).await.unwrap_or_default();
-        let why = format!("a path in it would be over {MAX_PATH_BYTES} bytes long");
-        found.map_or(Ok(()), |_| Err(FsError::BadPath { path: join_path(name, to), why }))
     }
 }

@@ -29,14 +29,13 @@ mod stored;
 mod warm;
 mod writers;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use futures::TryStreamExt as _;
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{Publication, Timeline, WriterKind},
+    catalogue::{Publication, Timeline},
     seal::ContentKey,
-    two_way::{Dot, StateLayout, TwoWayState},
+    two_way::{StateLayout, TwoWayState},
 };
 
 pub use self::{
@@ -53,13 +52,11 @@ pub(crate) use self::{
     shelf::StateShelving,
     writers::ChangedWriters,
 };
-use super::volume::Volume;
+use super::{Writer, volume::Volume};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    features::conflicts::nextcloud::contested_name,
     names::folder_base::{self, FolderId},
-    trees::TreePath,
 };
 
 /// A handle to a name that is two-way, or is about to become two-way. Its state stays in memory while the handle
@@ -116,39 +113,15 @@ impl TwoWayVersions {
     }
 }
 
-/// A file that was changed on several machines.
-#[derive(Clone, Debug)]
-pub struct FileConflict {
-    /// The name that it is in.
-    pub name: String,
-    /// Its path there.
-    pub path: TreePath,
-    /// The machine whose content kept that path, if any.
-    pub label: Option<String>,
-    /// The conflicting contents that were given other paths.
-    pub copies: Vec<ConflictCopy>,
-}
-
-/// One side of a conflict.
-#[derive(Clone, Debug)]
-pub struct ConflictCopy {
-    /// The path at which the copy appears.
-    pub path: TreePath,
-    /// The machine that wrote it.
-    pub label: String,
-    /// When it was written, in Unix seconds.
-    pub seconds: u64,
-}
-
 /// Returns whether a timeline is two-way. It stays so until it is removed.
 pub(crate) fn is_two_way(line: &Timeline) -> bool {
     line.versions().iter().any(|version| version.lineage.has_state && !version.removed)
 }
 
-impl Fs {
+impl Writer {
     /// Returns the versions of a name, if it is two-way.
     pub fn two_way_versions(&self, name: &str) -> Option<TwoWayVersions> {
-        let shared = self.writable(&self.published_form(name));
+        let shared = self.names().writable(&self.names().published_form(name));
         let lines: Vec<_> = shared.active().filter(|line| is_two_way(line)).cloned().collect();
         (!lines.is_empty()).then_some(TwoWayVersions(lines))
     }
@@ -162,9 +135,10 @@ impl Fs {
     /// returns the head that has those writes.
     pub(crate) fn head_with_own_writes(&self, current: Publication) -> Publication {
         let Some(name) = current.name.as_ref().filter(|_| current.lineage.has_state) else { return current };
-        let shared = self.writable(name);
+        let shared = self.names().writable(name);
         let own_head = shared.timeline_of(&current).and_then(|line| {
-            let own = line.newest_by(&self.local()).filter(|own| !current.contains(&own.publisher, own.version))?;
+            let own =
+                line.newest_by(&self.names().local()).filter(|own| !current.contains(&own.publisher, own.version))?;
             line.others().find(|head| head.lineage.has_state && head.contains(&own.publisher, own.version))
         });
         own_head.filter(|head| head.root != current.root).cloned().unwrap_or(current)
@@ -175,75 +149,6 @@ impl Fs {
         let versions = version.name.as_ref().and_then(|name| self.two_way_versions(name));
         versions.is_some_and(|versions| versions.0.iter().any(|line| line.includes(version)))
     }
-
-    /// Returns the conflicts at or below a reference, or in all names, sorted by path.
-    ///
-    /// # Errors
-    /// Fails if the name is unknown, or a state cannot be read.
-    #[boxed]
-    pub async fn conflicts(&self, reference: Option<&str>) -> Result<Vec<FileConflict>> {
-        let (versions, below) = match reference {
-            Some(reference) => {
-                self.prepare_read(reference, false).await?;
-                let (version, path) =
-                    self.find_after_catalogue_sync(reference, || self.find_version(reference)).await?;
-                (vec![version], crate::trees::composed_path(&path))
-            }
-            None => (self.names().await.try_collect().await?, Vec::new()),
-        };
-        // The two-way state of a name merges all its timelines, so a login must be able to see each.
-        let sees_all = |name: &str| self.named(name).active().all(|line| self.may_see(line.current()));
-        let mut by_name = BTreeMap::from_iter(versions.into_iter().filter_map(|it| Some((it.name.clone()?, it))));
-        by_name.retain(|name, _| !self.is_limited() || sees_all(name));
-        let mut conflicts = Vec::new();
-        for (name, version) in by_name {
-            let found = if self.two_way_versions(&name).is_some() {
-                let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
-                self.deps.blocking.run(move || conflicts_in(&name, &layout)).await?
-            } else if version.writer_kind() == Some(WriterKind::Drive) {
-                // Ignore errors: one folder on an offline machine must not hide the conflicts in other folders.
-                self.conflicted_copies(&version).await.unwrap_or_default()
-            } else {
-                continue;
-            };
-            let is_asked = |conflict: &FileConflict| {
-                conflict.path.starts_with(&below) || conflict.copies.iter().any(|copy| copy.path == below)
-            };
-            conflicts.extend(found.into_values().filter(is_asked));
-        }
-        Ok(conflicts)
-    }
-}
-
-fn conflicts_in(name: &str, layout: &StateLayout) -> BTreeMap<TreePath, FileConflict> {
-    let label = |dot: Dot| layout.state.seen.label(dot.writer).to_owned();
-    let mut conflicts = BTreeMap::new();
-    for (number, directory) in layout.directories.iter().enumerate() {
-        let path = |name: &str| [layout.path(number), vec![name.to_owned()]].concat();
-        let files = layout.files(number);
-        for (shown, file) in &files {
-            let entry = file.entry();
-            let (original, machine) = contested_name(&entry.name, |name| files.contains_key(name));
-            if *shown == original {
-                continue;
-            }
-            let holder = match directory.children.get(&original) {
-                Some(child) => layout.directories[*child].heads().next().map(|head| head.place.dot),
-                None => files.get(&original).map(|file| file.entry().dot),
-            };
-            let path_of_file = path(&original);
-            let conflict = conflicts.entry(path_of_file.clone()).or_insert_with(|| FileConflict {
-                name: name.to_owned(),
-                path: path_of_file,
-                label: holder.map(label),
-                copies: Vec::new(),
-            });
-            let label = machine.map_or_else(|| label(entry.dot), str::to_owned);
-            let copy = ConflictCopy { path: path(shown), label, seconds: entry.time.seconds };
-            conflict.copies.push(copy);
-        }
-    }
-    conflicts
 }
 
 impl TwoWayName {
@@ -265,9 +170,10 @@ impl TwoWayName {
     /// missing.
     #[boxed]
     pub async fn hear_all(&self) -> bool {
-        let fs = &self.0.fs;
-        fs.deps.catalogue.caught_up().await;
-        fs.deps.catalogue_sync.refresh(&self.0.published_name()).await && fs.is_all_connected()
+        let writer = &self.0.writer;
+        writer.deps.catalogue.caught_up().await;
+        writer.deps.catalogue_sync.refresh(&self.0.published_name()).await
+            && writer.trees().attendance().is_all_connected()
     }
 
     /// Returns the entries that `folder` had after its last get, add or one-way sync, if the name's current state
@@ -289,26 +195,26 @@ impl TwoWayName {
 
     /// Returns the entries for [`base_of`](Self::base_of), and the key that they were encrypted with.
     async fn recall_state(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<(TwoWayState, Option<ContentKey>)> {
-        let fs = &self.0.fs;
+        let writer = &self.0.writer;
         let name = self.0.published_name();
-        let base = folder_base::recall(&fs.deps.catalogue, &name, folder)?;
-        let shared = fs.writable(&name);
-        let trees = shared.versions().filter_map(|version| fs.open_version(version.clone()).ok());
+        let base = folder_base::recall(&writer.deps.catalogue, &name, folder)?;
+        let shared = writer.names().writable(&name);
+        let trees = shared.versions().filter_map(|version| writer.names().open_version(version.clone()).ok());
         let mut keys: Vec<_> = trees.map(|tree| tree.content_key()).collect();
         keys.dedup();
         for key in keys {
-            if let Some(added) = fs.recall_added(&name, &base, key.clone()).await {
+            if let Some(added) = writer.recall_added(&name, &base, key.clone()).await {
                 return now.layout.state.seen.covers(&added.seen).then_some((added, key));
             }
         }
         let is_founded = shared.active().any(is_two_way);
         for line in shared.active().filter(|line| !is_founded || is_two_way(line)) {
-            let mut versions = line.versions().iter().cloned().chain(fs.snapshots(line));
+            let mut versions = line.versions().iter().cloned().chain(writer.names().snapshots(line));
             let is_base =
                 |old: &Publication| old.root == base.root && line.current().contains(&old.publisher, old.version);
             let Some(version) = versions.find(is_base) else { continue };
-            let tree = fs.open_version(version).ok()?;
-            let state = fs.state_of(&tree).await.ok()?;
+            let tree = writer.names().open_version(version).ok()?;
+            let state = writer.state_of(&tree).await.ok()?;
             let is_merged = !tree.head.lineage.has_state || now.layout.state.seen.covers(&state.seen);
             return is_merged.then(|| (state, tree.content_key()));
         }

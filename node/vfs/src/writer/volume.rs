@@ -17,16 +17,17 @@ use p2p_protocol::{
 use tokio::time::Instant;
 
 use super::{
+    Writer,
     commit::{QueuedEdits, Receipt},
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
     two_way::{MergedState, StateShelving, acknowledged},
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::{claim::LateWrites, view::View},
-    trees::{EditableTree, TreePath},
+    names::{claim::LateWrites, opening::EditableTree, view::View},
+    trees::TreePath,
 };
 
 /// Number of open volumes above which the unused ones are closed. Each caches its most recently read directories.
@@ -35,7 +36,7 @@ const MAX_IDLE: usize = 8;
 /// A handle to the in-memory state of one name, or of a read-only earlier version of it. Cheap to clone.
 #[derive(Clone, Debug, derive_more::Deref)]
 pub(crate) struct Volume {
-    pub(crate) fs: Fs,
+    pub(crate) writer: Writer,
     #[deref]
     shared: Arc<VolumeShared>,
 }
@@ -85,11 +86,11 @@ pub(crate) struct VolumeState {
     /// The highest journal sequence number assigned so far.
     pub(crate) last: u64,
     pub(crate) has_publisher_task: bool,
-    /// The result of [`Fs::needs_sealing`] for the cached tree.
+    /// The result of [`Names::needs_sealing`] for the cached tree.
     pub(crate) needs_sealing: bool,
 }
 
-impl Fs {
+impl Writer {
     /// Returns the volume of a name, which need not exist.
     pub(crate) fn volume(&self, name: &str) -> Volume {
         let name = composed(name);
@@ -99,7 +100,7 @@ impl Fs {
             open.retain(|_, volume| Arc::strong_count(volume) > 1);
         }
         let new = || Arc::new(VolumeShared { name: name.to_string(), ..VolumeShared::default() });
-        Volume { fs: self.without_login(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
+        Volume { writer: self.with_login(None), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
     }
 
     /// Opens the volumes that have unfinished work from an earlier run, and starts their tasks.
@@ -118,7 +119,7 @@ impl Fs {
             shared.name.clone_from(&name);
             let has_journal = !shared.state.get_mut().journal.is_empty();
             self.count_journal(&name, &shared.state.get_mut().journal, None);
-            let volume = Volume { fs: self.clone(), shared: Arc::new(shared) };
+            let volume = Volume { writer: self.clone(), shared: Arc::new(shared) };
             lock(&self.shared.volumes).insert(name, volume.shared.clone());
             volume.watch_unsettled();
             if has_journal {
@@ -137,12 +138,12 @@ impl Volume {
 
     /// Returns the name in the Unicode form in which it is published.
     pub(crate) fn published_name(&self) -> String {
-        self.fs.published_form(&self.name)
+        self.writer.names().published_form(&self.name)
     }
 
     /// Returns the newest known version, which is looked up again if the catalogue has changed.
     pub(crate) async fn update(&self, state: &mut VolumeState) -> Result<EditableTree> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.writer.deps.catalogue;
         let fingerprint = catalogue.fingerprint();
         if let Some((tree, _)) = state.tree.as_ref().filter(|(_, seen)| *seen == fingerprint) {
             return Ok(tree.clone());
@@ -150,14 +151,15 @@ impl Volume {
         let mut version = self.find_version();
         if version.as_ref().is_err_and(ReadError::may_be_outdated) {
             // Wait for the catalogue: right after a start, a false "not found" could make clients act on it.
-            self.fs.deps.inspect.wait_for_catalogue().await;
+            self.writer.deps.inspect.wait_for_catalogue().await;
             version = self.find_version();
         }
-        let tree = self.fs.open_version(version?)?;
+        let tree = self.writer.names().open_version(version?)?;
         if state.tree.as_ref().is_none_or(|(known, _)| *known != tree) {
             state.view = None;
         }
-        for own in catalogue.writable(&tree.name).versions().filter(|own| own.publisher == self.fs.local()) {
+        for own in catalogue.writable(&tree.name).versions().filter(|own| own.publisher == self.writer.names().local())
+        {
             let sequence = own.lineage.writer.map_or(0, |writer| writer.sequence);
             state.last = state.last.max(sequence);
             // A version published since the lookup is not in `tree`, so its writes must not count as published yet.
@@ -165,7 +167,7 @@ impl Volume {
                 state.published = state.published.max(sequence);
             }
         }
-        state.needs_sealing = self.fs.needs_sealing(&tree.head);
+        state.needs_sealing = self.writer.names().needs_sealing(&tree.head);
         state.tree = Some((tree.clone(), fingerprint));
         Ok(tree)
     }
@@ -173,18 +175,22 @@ impl Volume {
     /// Returns the version that the name resolves to. If several unrelated folders have this name, it prefers this
     /// machine's own, and then the only one written by restic or a drive, whose clients cannot specify a machine.
     fn find_version(&self) -> Result<Publication, ReadError> {
-        match self.fs.deps.inspect.find_version(&self.name) {
+        match self.writer.deps.inspect.find_version(&self.name) {
             Ok((version, _)) if version.name.as_ref().is_some_and(|name| composed(name) == self.name) => {
-                Ok(self.fs.head_with_own_writes(version))
+                Ok(self.writer.head_with_own_writes(version))
             }
             Ok((version, _)) => Ok(version),
             Err(why @ ReadError::Ambiguous { .. }) => {
-                let shared = self.fs.named(&self.published_name());
+                let shared = self.writer.names().named(&self.published_name());
                 let is_served =
                     |line: &&Timeline| line.current().writer_kind().is_some_and(|of| of != WriterKind::Sync);
                 let mut served = shared.active().filter(is_served);
                 let only_served = served.next().filter(|_| served.next().is_none());
-                shared.timeline_by(&self.fs.local()).or(only_served).map(|line| line.current().clone()).ok_or(why)
+                shared
+                    .timeline_by(&self.writer.names().local())
+                    .or(only_served)
+                    .map(|line| line.current().clone())
+                    .ok_or(why)
             }
             // Treat `Photos@2024` as an ordinary unknown name, unless `Photos` has that version.
             Err(
@@ -206,7 +212,7 @@ impl Volume {
         }
         let mut entries: Vec<_> = state.journal.iter().filter(|of| of.applies_to(&tree, state.published)).collect();
         'replay: loop {
-            let mut view = View::of(&self.fs, tree.clone());
+            let mut view = View::of(self.writer.names(), tree.clone());
             for at in 0..entries.len() {
                 // In a two-way name, content that a write did not expect becomes a conflict copy instead of failing the
                 // write.

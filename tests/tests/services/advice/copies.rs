@@ -254,7 +254,7 @@ async fn a_lock_out_keeps_both_sides_of_a_conflict() {
     home.machines.start(DESK).await;
     sleep(4 * MOMENT).await;
     let heads = |home: &Household| {
-        let shared = home.on(NAS).node.fs().named("docs");
+        let shared = home.on(NAS).node.fs().names().named("docs");
         Vec::from_iter(shared.active().flat_map(|line| line.heads()).map(|head| head.root))
     };
     let before = heads(&home);

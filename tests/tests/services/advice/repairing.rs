@@ -293,11 +293,11 @@ async fn a_machine_that_uses_a_number_again_hides_no_snapshot() {
     home.wait_for_file("films (restored)/last", "the last cut").await;
 
     let fs = home.on(NAS).node.fs().clone();
-    assert_eq!(fs.current_named("films (restored)").await.unwrap().terms().policy.keep, Some(100));
+    assert_eq!(fs.names().current_named("films (restored)").await.unwrap().terms().policy.keep, Some(100));
     // Backups of release 0.3 recorded neither the origin nor the publisher.
     let trace = |version| p2p_node::vfs::FolderTrace { name: "films".to_owned(), origin: None, version };
     assert_eq!(
-        [1, 2, 3].map(|number| fs.has_missed(&trace(number), None, |it| it.version == 1 && number == 1)),
+        [1, 2, 3].map(|number| fs.names().has_missed(&trace(number), None, |it| it.version == 1 && number == 1)),
         [false, true, true]
     );
 }

@@ -59,7 +59,7 @@ async fn a_version_stays_unconfirmed_after_a_crash_during_its_confirmation() {
     home.machines.set_link(LinkProfile { latency: Duration::from_millis(400), ..NEAR });
     home.write(DESK, "docs/late", "late");
     flush_watches();
-    while home.on(DESK).node.fs().find_version("docs").expect("it exists").0.version == 1 {
+    while home.on(DESK).node.fs().names().find_version("docs").expect("it exists").0.version == 1 {
         sleep(Duration::from_millis(50)).await;
     }
     sleep(Duration::from_millis(200)).await;

@@ -41,7 +41,7 @@ async fn prune(home: &mut Household, [first, second]: [Machine; 2]) {
 /// Returns the contents that `history` lists for a file, each of which must be readable.
 async fn contents(home: &Household, name: &str, path: &str) -> Vec<String> {
     let client = home.on(NAS);
-    let versions = client.node.fs().past().path_history(&format!("{name}/{path}")).await.expect("it existed");
+    let versions = client.node.fs().history().path_history(&format!("{name}/{path}")).await.expect("it existed");
     let mut contents = Vec::new();
     for listed in versions {
         let text = client.cat(&format!("{name}@{}/{path}", listed.version.version)).await;
@@ -133,7 +133,7 @@ async fn a_replaced_file_is_kept_although_the_version_that_added_it_is_pruned_fi
 async fn upload(home: &Household, login: Login<'_>, name: &str, path: &str, text: &str) {
     let client = home.on(DESK);
     client.http(login, &format!("PUT /dav/{name}/{path}"), text.to_owned()).await.expect("it is stored");
-    client.node.fs().published(name).await.expect("it is published");
+    client.node.fs().writer().published(name).await.expect("it is published");
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,7 +183,7 @@ async fn a_busy_file_displaces_no_replaced_content() {
                 return home.put(NAS, path, text).await;
             }
             client.http(Login::Drive, &format!("PUT /dav/{path}"), text.to_owned()).await.expect("it is stored");
-            client.node.fs().published("docs").await.expect("it is published");
+            client.node.fs().writer().published("docs").await.expect("it is published");
         };
         home.save(NAS, "docs", "first").await;
         for text in ["morning", "noon"] {

@@ -145,7 +145,7 @@ async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, ex
 
         let client = folder.desk.home.on(DESK);
         assert_eq!(summary(&client.tree(&line.name).await.expect("it is whole")), expected_files, "{event:?}");
-        let head = client.node.fs().view(&line.name).await.expect("it exists").tree().head.clone();
+        let head = client.node.fs().writer().view(&line.name).await.expect("it exists").tree().head.clone();
         assert_eq!((head.wrapped_key.is_some(), head.replicas), (true, 1), "{event:?}");
         assert!(is_two_way || !head.terms().policy.preserve, "{event:?}");
     }

@@ -37,7 +37,7 @@ impl Household {
 async fn a_round_that_hangs_is_reported_until_it_goes_on() {
     for two_way in [true, false] {
         let mut home = Household::with_safe_folder(two_way).await;
-        let name = home.on(DESK).node.fs().two_way("docs");
+        let name = home.on(DESK).node.fs().writer().two_way("docs");
         let names_lock = name.begin(&TwoWayWishes { founds: true, ..TwoWayWishes::default() }).await.expect("a commit");
         home.sh(DESK, "put a 1; touch -d 2020-01-01 a");
         sleep(Duration::from_secs(600)).await;

@@ -95,7 +95,7 @@ impl BackupRestore<'_> {
         self.ask(|fs| async move {
             Ok(match fate_of(&fs, &last).await {
                 FolderFate::Stored(current) if last.tags.traits.is_conflict => {
-                    fs.others(&current).into_iter().find(|head| last.tags.traits.describes(head))
+                    fs.names().others(&current).into_iter().find(|head| last.tags.traits.describes(head))
                 }
                 FolderFate::Stored(current) => Some(*current),
                 FolderFate::Removed(_) | FolderFate::Unknown => None,

@@ -51,6 +51,6 @@ impl BackupRestore<'_> {
             return Ok(None);
         }
         let name = path.to_owned();
-        self.ask(|fs| async move { Ok(fs.current_named(&name).await) })
+        self.ask(|fs| async move { Ok(fs.names().current_named(&name).await) })
     }
 }

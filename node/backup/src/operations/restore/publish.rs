@@ -71,8 +71,8 @@ impl BackupRestore<'_> {
         };
         let key = journal.key();
         let (mut transaction, staging) = self.ask(|fs| async move {
-            let is_two_way = request.name.as_ref().is_some_and(|name| fs.two_way_versions(name).is_some());
-            let mut transaction = fs.begin_tree(request, Author::Command).await?;
+            let is_two_way = request.name.as_ref().is_some_and(|name| fs.writer().two_way_versions(name).is_some());
+            let mut transaction = fs.writer().begin_tree(request, Author::Command).await?;
             if transaction.key().is_some() && !is_two_way {
                 transaction.take_key(Some(key))?;
             }
@@ -123,7 +123,7 @@ impl BackupRestore<'_> {
 
     fn is_empty(&self, version: Publication) -> Result<bool> {
         self.ask(|fs| async move {
-            let top = fs.walk(version).await?;
+            let top = fs.names().walk(version).await?;
             Ok(top.entry().kind == ContentKind::Directory && top.viewed().links().await?.is_empty())
         })
     }

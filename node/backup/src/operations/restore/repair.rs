@@ -79,7 +79,7 @@ impl BackupRestore<'_> {
         let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
         let mut has_repaired = false;
         // Repair earlier versions first: a version that is newer than the backup may share their directory chunks.
-        for earlier in self.deps.fs.retained_with(current) {
+        for earlier in self.deps.fs.names().retained_with(current) {
             let has_snapshot = snapshots.iter().any(|it| it.tags.traits.describes(&earlier));
             if earlier != *current && has_snapshot && !self.is_whole(&earlier)? {
                 has_repaired |= self.repair_version(&earlier, snapshots, &mut journal)?.has_repaired;

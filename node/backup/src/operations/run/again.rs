@@ -61,7 +61,7 @@ impl BackupRun<'_> {
             if finder.below(snapshot.tree)?.is_none() {
                 continue;
             }
-            let retained = self.job.fs().retained_with(&current.version).into_iter();
+            let retained = self.job.fs().names().retained_with(&current.version).into_iter();
             let alike = retained.filter(|version| snapshot.tags.traits.describes(version));
             let Some(version) = alike.min_by_key(|it| it.version.abs_diff(snapshot.tags.version)) else { continue };
             let parents = self.whole_trees.iter().copied().collect();

@@ -270,7 +270,7 @@ impl<'a> VersionReading<'a> {
             name.clone_into(&mut top.link.name);
             top
         });
-        let visits = self.job.fs().walker().entries(tops.collect());
+        let visits = self.job.fs().names().walker().entries(tops.collect());
         let visits = visits.map(|visit| visit.map_or(WalkInput::Stopped, |visit| WalkInput::Visit(visit.into())));
         self.fetch_inputs(
             stream::select(visits.chain(stream::iter([WalkInput::End])), asked.map(WalkInput::Question)).boxed(),

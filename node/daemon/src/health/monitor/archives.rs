@@ -118,7 +118,7 @@ pub(crate) fn archive_peers(node: &LocalNode) -> BTreeSet<PeerId> {
 /// Returns the state of each archive. Causes no network traffic.
 pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let archives = known_archives(node, &node.monitor().record());
-    let unpublished = node.fs().unpublished();
+    let unpublished = node.fs().writer().unpublished();
     let now = node.monitor().now();
     let report = |archive: KnownArchive| {
         let KnownArchive { peer, peer_report, sighting, .. } = archive;
@@ -293,7 +293,8 @@ impl ArchiveWatch {
 async fn estimate_absent(node: &LocalNode) {
     let catalogue = &node.services().catalogue;
     let archives = known_archives(node, &node.monitor().record());
-    for archive in archives.iter().filter(|archive| !archive.is_connected && archive.peer != node.fs().local()) {
+    for archive in archives.iter().filter(|archive| !archive.is_connected && archive.peer != node.fs().names().local())
+    {
         if !archive.has_catalogue_of(node)
             && let Ok(bytes) = growth_since(catalogue, archive.complete_at().unwrap_or(0)).await
         {

@@ -130,7 +130,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
 }
 
 fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
-    let line = SharedBackupStatus::of(&standing).line(node, &node.fs().local(), &standing.name);
+    let line = SharedBackupStatus::of(&standing).line(node, &node.fs().names().local(), &standing.name);
     let BackupStanding { lacking, damage, failure, unsaved, .. } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it is missing files from {}", crate::messages::listed(lacking)));
     let failure = failure.map(|why| why.to_string());

@@ -61,7 +61,7 @@ pub(super) fn tell(node: &LocalNode, facts: &Facts) {
 
 /// Returns this machine's notices that have been dismissed elsewhere.
 fn seen_elsewhere(node: &LocalNode) -> Vec<SharedNotice> {
-    let local = node.fs().local();
+    let local = node.fs().names().local();
     let record = node.monitor().record();
     let raised = record.own.problems.iter().filter(|of| of.key().is_some_and(|key| record.alerts.is_open(&key)));
     let mut notices = Vec::from_iter(raised.filter_map(Finding::shared_notice));
@@ -100,7 +100,7 @@ async fn end_seen(node: LocalNode) -> RoundOutcome {
 #[boxed]
 async fn end(node: &LocalNode, notice: SharedNotice) -> crate::error::Result<()> {
     match notice {
-        SharedNotice::Dropped { name } => Ok(node.fs().dismiss_drops(&name).await?),
+        SharedNotice::Dropped { name } => Ok(node.fs().names().dismiss_drops(&name).await?),
         SharedNotice::NewToken { .. } => node.dismiss_lock_outs().await.map(drop),
     }
 }

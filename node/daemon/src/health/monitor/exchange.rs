@@ -98,7 +98,7 @@ impl PeerReportMessage {
     /// Builds a message with this node's digest. It carries this node's own status report or, given the peer's digest
     /// `theirs`, the reports that the peer is missing.
     fn of(node: &LocalNode, peer: PeerId, scope: PeerReportScope, theirs: Option<&PeerReportDigest>) -> Self {
-        let local = node.fs().local().to_string();
+        let local = node.fs().names().local().to_string();
         let pair = scope == PeerReportScope::Pair;
         let record = if pair { node.monitor().record() } else { node.monitor().current_record() };
         let mut peer_reports = match theirs {
@@ -131,7 +131,7 @@ impl PeerReportMessage {
 
     fn merge_into(&mut self, node: &LocalNode, sender: PeerId) {
         let monitor = node.monitor();
-        let local = node.fs().local().to_string();
+        let local = node.fs().names().local().to_string();
         self.peer_reports.remove(&local);
         let mut record = monitor.record();
         if let Some((sequence, _)) = self.known.get(&local).filter(|row| row.0 > record.own.sequence) {
@@ -204,7 +204,7 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
         response.verdict = Some(node.status().verdict_on_copies().await);
     }
     if request.drops.is_some() {
-        response.drops = node.fs().past().shared_drops(MAX_DROPS).ok();
+        response.drops = node.fs().history().shared_drops(MAX_DROPS).ok();
     }
     response.write(&mut stream).await?;
     stream.close().await
@@ -334,7 +334,7 @@ pub(super) async fn ask_for_drops(node: &LocalNode, peer: PeerId) -> bool {
     let message =
         PeerReportMessage { drops: Some(Vec::new()), ..PeerReportMessage::of(node, peer, PeerReportScope::Pair, None) };
     let Ok(Ok(response)) = timeout(TIMEOUT, request(node, peer, message)).await else { return false };
-    node.fs().past().take_drops(response.drops.unwrap_or_default()).await.is_ok()
+    node.fs().history().take_drops(response.drops.unwrap_or_default()).await.is_ok()
 }
 
 /// Asks a few peers for their share links, and merges those of the first peer to answer.

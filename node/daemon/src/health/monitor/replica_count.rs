@@ -107,7 +107,7 @@ fn start(node: &LocalNode, mut counts: ReplicaCount, terms: ReplicaCountTerms, s
                 facts.names = counts.take(&fs, &finder, scope).await.ok()?;
             }
             for pin in pins.list_all().ok()? {
-                if !fs.holds_all(&pin.content).await {
+                if !fs.names().holds_all(&pin.content).await {
                     facts.incomplete_pins.insert(pin_name(&pin));
                 }
             }

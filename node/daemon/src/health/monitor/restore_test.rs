@@ -63,7 +63,7 @@ impl LocalNode {
         let monitor = self.monitor();
         // A test that failed while a machine was offline is due again immediately, so that the alert clears when that
         // machine returns.
-        let is_final = report.failed.is_empty() || self.fs().is_all_connected();
+        let is_final = report.failed.is_empty() || self.fs().trees().attendance().is_all_connected();
         let mut record = monitor.record();
         record.drill = Some(report);
         record.drilled = if is_final { monitor.now() } else { 0 };
@@ -109,7 +109,9 @@ impl Worker for WeeklyRestoreTest {
         let suspects = match &self.doubt {
             Some((at, _)) if at.elapsed() < node.monitor().repair_delay => return Err(in_doubt),
             // Retry after a day even if a machine is offline, because the one that caused the failure may be back.
-            Some((at, _)) if !node.fs().is_all_connected() && at.elapsed().as_secs() < DAY => return Err(in_doubt),
+            Some((at, _)) if !node.fs().trees().attendance().is_all_connected() && at.elapsed().as_secs() < DAY => {
+                return Err(in_doubt);
+            }
             Some((_, failed)) => failed.clone(),
             None => node.last_failures(),
         };

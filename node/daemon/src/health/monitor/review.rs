@@ -122,7 +122,7 @@ impl VitalSigns {
             is_full: services.store.usage().full || services.repair.health().is_full,
             is_draining: services.repair.is_draining(),
             has_duplicate: node.copies().has_duplicate(),
-            stuck_names: services.fs.unpublished().stuck.len(),
+            stuck_names: services.fs.writer().unpublished().stuck.len(),
             stalled_workers: node.status().stalled_workers().len(),
             missing_chunks: services.repair.health().missing,
             notices: services.fs.notices().len() + usize::from(node.lock_out_notice().is_some()),
@@ -426,15 +426,15 @@ impl Reviewer {
         let is_watched_site = node.services().locate.has_other_site() && status.machines.len() <= MAX_PRESSING_MACHINES;
         let is_pressing = node.services().archive.is_some() || !backups.is_empty() || is_watched_site;
         let mut record = monitor.record();
-        let erasure = node.fs().erasures().borrow().asked;
+        let erasure = node.fs().history().overwrites().borrow().asked;
         // A request from the far future would outrank all later ones. In an open network, anyone could send one.
         let requests = record.others.peer_reports().filter_map(|(_, other)| other.erasure);
         if let Some(asked) = requests.filter(|asked| (erasure + 1..now + 52 * WEEK).contains(asked)).max()
-            && node.fs().shares_names()
+            && node.fs().names().shares_names()
         {
             let fs = node.fs().clone();
-            let request = p2p_node_vfs::ErasureProgress { asked, ..Default::default() };
-            drop(node.tasks().task(async move { fs.advance_erasures(request).await }));
+            let request = p2p_node_vfs::OverwriteProgress { asked, ..Default::default() };
+            drop(node.tasks().task(async move { fs.history().advance_overwrites(request).await }));
         }
         let mut peer_report = PeerReport {
             sequence: record.own.sequence.saturating_add(1).max(now),

@@ -93,7 +93,7 @@ impl NodeStatus<'_> {
         let named = std::mem::take(&mut found.damaged_hashes);
         let unnamed = found.damaged - named.len() as u64;
         let left = if named.is_empty() { 0 } else { services.scrub.wait_for_repair(named).await? };
-        Ok(dag_report(found, left + unnamed, began, |peer| services.fs.label(peer)))
+        Ok(dag_report(found, left + unnamed, began, |peer| services.fs.names().label(peer)))
     }
 
     /// Deletes the unreferenced chunks whose grace period has expired, and empties the cache.

@@ -24,7 +24,7 @@ impl NodeStatus<'_> {
         let mut peers = self.services.network.routing_table().await?;
         peers.sort_by_cached_key(|peer| Key::from(peer).distance(&key));
         let index = |peer: &PeerId| 255_u32.saturating_sub(key.common_prefix_bits(&Key::from(peer)));
-        let labelled = |peer: &PeerId| LabelledPeer::new(peer, self.services.fs.label(peer));
+        let labelled = |peer: &PeerId| LabelledPeer::new(peer, self.services.fs.names().label(peer));
         let buckets = peers
             .chunk_by(|a, b| index(a) == index(b))
             .map(|peers| RoutingBucket { index: index(&peers[0]), peers: peers.iter().map(labelled).collect() });
@@ -44,12 +44,12 @@ impl NodeStatus<'_> {
         let holdings = join_all(closest.iter().map(|peer| self.holds(*peer, chunk.hash))).await;
         let queried = |AskedPeer { peer, has_answered }| QueriedPeer {
             peer_id: peer.to_string(),
-            label: self.services.fs.label(&peer),
+            label: self.services.fs.names().label(&peer),
             answered: has_answered,
         };
         let close = |(peer, holds): (PeerId, _)| ClosePeer {
             peer_id: peer.to_string(),
-            label: self.services.fs.label(&peer),
+            label: self.services.fs.names().label(&peer),
             distance: Key::from(&peer).distance(&key).to_string(),
             holds,
             this: peer == network.local(),

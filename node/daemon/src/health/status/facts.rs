@@ -47,10 +47,15 @@ impl NodeStatus<'_> {
         facts.awaited_writers = self.awaited_writers();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {
-            self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
+            self.services
+                .fs
+                .names()
+                .writable(name)
+                .versions()
+                .any(|version| version.is_content() && version.replicas > *asked)
         });
         for folder in facts.status.folders.iter().filter(|folder| folder.state == SyncState::Failed) {
-            if let Some((WriterKind::Drive, machine)) = self.services.fs.claim_against_drive(&folder.name) {
+            if let Some((WriterKind::Drive, machine)) = self.services.fs.names().claim_against_drive(&folder.name) {
                 facts.claiming_drives.insert(folder.name.clone(), machine);
             }
         }
@@ -120,28 +125,28 @@ impl NodeStatus<'_> {
 
     fn sides(self, name: &str) -> Vec<String> {
         let fs = &self.services.fs;
-        let shared = fs.writable(name);
+        let shared = fs.names().writable(name);
         let mut sides = Vec::new();
         for line in shared.active().filter(|line| line.others().next().is_some()) {
-            sides.push(fs.exact_reference(line.current()));
-            sides.extend(line.others().map(|head| fs.exact_reference(head)));
+            sides.push(fs.names().exact_reference(line.current()));
+            sides.extend(line.others().map(|head| fs.names().exact_reference(head)));
         }
         sides
     }
 
     fn overruled(self, name: &str) -> Option<OverruledVersion> {
         let fs = &self.services.fs;
-        let shared = fs.writable(name);
-        let line = shared.timeline_by(&fs.local())?;
-        let own = line.others().find(|head| head.publisher == fs.local() && head.lineage.yields)?;
+        let shared = fs.names().writable(name);
+        let line = shared.timeline_by(&fs.names().local())?;
+        let own = line.others().find(|head| head.publisher == fs.names().local() && head.lineage.yields)?;
         // A synced folder reports this conflict itself, by asking the user for confirmation.
         if own.writer_kind() == Some(WriterKind::Sync) || own.lineage.has_state {
             return None;
         }
         Some(OverruledVersion {
             name: name.to_owned(),
-            own: fs.exact_reference(own),
-            current: fs.exact_reference(line.current()),
+            own: fs.names().exact_reference(own),
+            current: fs.names().exact_reference(line.current()),
         })
     }
 }

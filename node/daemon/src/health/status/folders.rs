@@ -55,7 +55,7 @@ pub(super) fn describe_condition(fs: &Fs, folder: &SyncedFolder) -> (SyncState, 
             (SyncState::Apart, question, Some(format!("Send {them}")))
         }
         FolderCondition::Apart(current) => {
-            let current = fs.exact_reference(&current);
+            let current = fs.names().exact_reference(&current);
             let question = format!(
                 "the current version is {current}, which did not come from this folder: use the folder instead?"
             );
@@ -63,7 +63,7 @@ pub(super) fn describe_condition(fs: &Fs, folder: &SyncedFolder) -> (SyncState, 
         }
         FolderCondition::Unmerged(head, fault) => {
             let why = fault.as_deref().unwrap_or("it was created by an older p2p-node");
-            let head = fs.exact_reference(&head);
+            let head = fs.names().exact_reference(&head);
             let question = format!(
                 "conflict with {head}, which cannot be merged because {why}: leave it unmerged in the history?"
             );
@@ -120,7 +120,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
              `{confirm}` to stop using .stignore"
         ));
     }
-    let gaps = fs.known_gaps(Some(&folder.name));
+    let gaps = fs.writer().known_gaps(Some(&folder.name));
     let differing = folder.differences.iter().take(max_skipped).map(|found| difference_line(&folder.path, found));
     let mut skipped_by_cause = BTreeMap::new();
     for entry in folder.skipped.iter() {

@@ -72,7 +72,7 @@ impl NodeStatus<'_> {
         self.check_absent(&machines)?;
         services.leaving.forget(code, machines).await?;
         // A joining node may have been waiting for the list of folders from exactly the machines that were forgotten.
-        if services.fs.is_joining() && services.fs.absent_members().is_empty() {
+        if services.fs.names().is_joining() && services.fs.trees().attendance().absent_members().is_empty() {
             services.catalogue_sync.end_joining().await?;
         }
         Ok(ForgottenMachines { forgotten, lost: forecast.lost, lost_history: forecast.lost_history, warnings })
@@ -92,7 +92,7 @@ impl NodeStatus<'_> {
             let is_member = self.services.catalogue_sync.members().contains(machine);
             // A join code contains no peer id, so a machine that has never reached its inviter cannot check the id that
             // the user gives.
-            let may_be_inviter = self.services.fs.is_joining();
+            let may_be_inviter = self.services.fs.names().is_joining();
             if entry.is_none()
                 && member_list.departure(machine).is_none()
                 && !has_published

@@ -105,7 +105,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let site = if peer == local { Some(&node.monitor().place.site) } else { peer_report.map(|of| &of.site.name) };
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
-            label: services.fs.label(&peer),
+            label: services.fs.names().label(&peer),
             site: site.filter(|_| status.sites.len() > 1).map(ToString::to_string),
             this: peer == local,
             state,

@@ -28,7 +28,7 @@ impl NodeStatus<'_> {
         let (local, membership) = (services.network.local(), node.membership());
         let member = |(peer, ago): (PeerId, Duration)| NetworkMember {
             peer_id: peer.to_string(),
-            label: services.fs.label(&peer),
+            label: services.fs.names().label(&peer),
             last_seen: rfc3339_ago(ago),
             this: peer == local,
         };
@@ -70,8 +70,9 @@ impl NodeStatus<'_> {
         let rotated = node.rotate(code, without).await?;
         let mut warnings = if locks_out { self.lock_out_warnings(&rotated.excluded) } else { Vec::new() };
         if !rotated.departed.is_empty() {
-            let names =
-                crate::messages::listed(rotated.departed.iter().map(|peer| node.fs().machine_name(peer)).collect());
+            let names = crate::messages::listed(
+                rotated.departed.iter().map(|peer| node.fs().names().machine_name(peer)).collect(),
+            );
             warnings
                 .push(format!("Machines that have left also get the key, unless you list them in --without: {names}."));
         }
@@ -130,7 +131,8 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
             Ok(peer) => vec![peer],
             Err(_) => {
                 let labelled = |spell: fn(&str) -> String| {
-                    let has = |peer: &PeerId| node.fs().label(peer).is_some_and(|label| spell(&label) == spell(name));
+                    let has =
+                        |peer: &PeerId| node.fs().names().label(peer).is_some_and(|label| spell(&label) == spell(name));
                     let mut found = Vec::from_iter(members.iter().copied().filter(has));
                     // Include departed machines as candidates. Otherwise, locking out a stolen machine that has left
                     // would hit its replacement, which has the same label.
@@ -169,5 +171,5 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
 }
 
 pub(crate) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
-    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: node.fs().label(peer) }).collect()
+    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: node.fs().names().label(peer) }).collect()
 }

@@ -24,7 +24,7 @@ impl NodeStatus<'_> {
         connected
             .map(|(id, peer)| PeerLine {
                 peer_id: id.to_string(),
-                label: self.services.fs.label(id),
+                label: self.services.fs.names().label(id),
                 addresses: peer.addresses.iter().map(ToString::to_string).collect(),
                 latency: peer.liveness.latency().map(|latency| latency.as_secs_f64()),
                 agent: peer.agent.clone(),

@@ -96,10 +96,12 @@ impl NodeStatus<'_> {
         let mut forecast = self.forecast_loss([self.services.locate.local()].into(), progress).await?;
         if !forecast.endangered.is_empty() {
             for version in &forecast.endangered {
-                match fs.hand_over(version).await {
+                match fs.names().hand_over(version).await {
                     Ok(true) => {}
                     Err(why) if !why.is_out_of_space() => tracing::debug!(%why, "cannot hand a version over"),
-                    _ => report.unsaved.push(format!("{}: no other machine accepted it", fs.exact_reference(version))),
+                    _ => report
+                        .unsaved
+                        .push(format!("{}: no other machine accepted it", fs.names().exact_reference(version))),
                 }
             }
             forecast = self.forecast_loss([self.services.locate.local()].into(), progress).await?;

@@ -25,7 +25,7 @@ impl NodeStatus<'_> {
     /// began.
     pub async fn save_state(self, folders: &[SyncedFolder], name: Option<&str>, check: SaveCheck) -> SaveState {
         let fs = &self.services.fs;
-        fs.save_state(name, check).await.with_gaps(folder_gaps(fs, folders, name))
+        fs.writer().save_state(name, check).await.with_gaps(folder_gaps(fs, folders, name))
     }
 
     /// Saves and sends the known changes to `name`, or to all names, giving up after `BRIEF_SAVE_TIME`. For commands
@@ -123,7 +123,7 @@ impl NodeStatus<'_> {
 /// Returns the unsaved changes that [`NodeStatus::save_state`] would report, as far as they are known without network
 /// traffic.
 pub(crate) fn known_gaps(fs: &Fs, folders: &[SyncedFolder], name: Option<&str>) -> Vec<SaveGap> {
-    [folder_gaps(fs, folders, name), fs.known_gaps(name)].concat()
+    [folder_gaps(fs, folders, name), fs.writer().known_gaps(name)].concat()
 }
 
 fn folder_gaps(fs: &Fs, folders: &[SyncedFolder], name: Option<&str>) -> Vec<SaveGap> {

@@ -19,7 +19,7 @@ impl NodeStatus<'_> {
         let shares = services.repair.disk_shares().await?;
         let usage = services.store.usage();
         let lists_all = services.store.takes_copies() && services.locate.seen() <= 1 + EXTRA + MARGIN;
-        let unshared = if lists_all { Some(services.fs.past().unshared_bytes().await?) } else { None };
+        let unshared = if lists_all { Some(services.fs.history().unshared_bytes().await?) } else { None };
         Ok(DiskUsageReport {
             disk_bytes: usage.disk_bytes,
             copies: shares.copies,

@@ -91,7 +91,7 @@ impl NodeStatus<'_> {
     async fn unsaved_on(self, peer: PeerId) -> UnsavedMachine {
         let machine = with_labels(self.node, &BTreeSet::from([peer])).remove(0);
         let mut unsaved = UnsavedMachine { machine, folders: Vec::new(), doubt: None, seconds: Some(0) };
-        if peer == self.services.fs.local() {
+        if peer == self.services.fs.names().local() {
             match self.save_state(&self.services.sync.list(), None, SaveCheck::Forecast).await {
                 SaveState::Replicated(_) => {}
                 SaveState::LocalOnly(gaps) => {

@@ -54,7 +54,7 @@ fn unplaced_texts(store: &Store) -> Result<Vec<String>, StoreError> {
 /// moved.
 pub(super) fn unplaced_patterns(deps: &SyncDeps, name: &str) -> Result<PatternMemory, StoreError> {
     let mut memory = PatternMemory::default();
-    if deps.fs.named(name).timeline_by(&deps.fs.local()).is_none() {
+    if deps.fs.names().named(name).timeline_by(&deps.fs.names().local()).is_none() {
         return Ok(memory);
     }
     for text in unplaced_texts(&deps.store)? {

@@ -61,8 +61,10 @@ async fn is_strict_and_gone(deps: &SyncDeps, folder: &KnownFolder) -> io::Result
 
 /// Returns the paths and sizes of the files nearest to the top of the stored folder `name`.
 async fn sample_of(deps: &SyncDeps, name: &str) -> Result<Vec<(TreePath, u64)>, FsError> {
-    let Some(head) = deps.fs.named(name).active().map(Timeline::current).next().cloned() else { return Ok(Vec::new()) };
-    let view = View::of(&deps.fs, deps.fs.open_version(head)?);
+    let Some(head) = deps.fs.names().named(name).active().map(Timeline::current).next().cloned() else {
+        return Ok(Vec::new());
+    };
+    let view = View::of(deps.fs.names(), deps.fs.names().open_version(head)?);
     let mut sample = Vec::new();
     let mut directories = VecDeque::from([TreePath::new()]);
     for _ in 0..SAMPLE_DIRECTORIES {

@@ -12,8 +12,8 @@ use futures::{
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_util::lock;
 use p2p_node_vfs::{
-    Transaction,
-    trees::{EditableTree, PathChange, TreePath},
+    EditableTree, Transaction,
+    trees::{PathChange, TreePath},
 };
 use tokio::time::{Instant, sleep};
 
@@ -108,7 +108,7 @@ impl FolderWorker<OneWayRounds> {
         transaction: &mut Transaction,
     ) -> Result<()> {
         let links = PreviousLinks::new(&self.deps.fs, now);
-        for PathChange { path, new, .. } in self.deps.fs.changed_files(before, now).await? {
+        for PathChange { path, new, .. } in self.deps.fs.trees().changed_files(before, now).await? {
             transaction.reset(&path, new.map(|link| link.cid));
             if new.is_some()
                 && let Some(link) = links.attributes(&path).await?

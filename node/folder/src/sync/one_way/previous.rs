@@ -12,10 +12,7 @@ use p2p_node_content::{
     scanner::database_of,
 };
 use p2p_node_util::lock;
-use p2p_node_vfs::{
-    Fs, FsError, View,
-    trees::{EditableTree, TreePath},
-};
+use p2p_node_vfs::{EditableTree, Fs, FsError, View, trees::TreePath};
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,
@@ -34,24 +31,24 @@ pub(super) struct PreviousLinks {
 
 impl PreviousLinks {
     pub(super) fn new(fs: &Fs, tree: &EditableTree) -> Self {
-        let attributes = View::of_attributes(fs, tree.clone()).map(Mutex::new);
-        Self { fs: fs.clone(), content: View::of(fs, tree.clone()).into(), attributes }
+        let attributes = View::of_attributes(fs.names(), tree.clone()).map(Mutex::new);
+        Self { fs: fs.clone(), content: View::of(fs.names(), tree.clone()).into(), attributes }
     }
 
     async fn link(&self, path: &[String]) -> Result<Option<ChildLink>, FsError> {
-        uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree))).link(path).await
+        uncrowded(&self.content, |tree| Some(View::of(self.fs.names(), tree))).link(path).await
     }
 
     /// Returns the size in bytes of the file at `path`, or `None` if no file is there.
     pub(super) async fn size(&self, path: &[String]) -> Result<Option<u64>, FsError> {
-        let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
+        let view = uncrowded(&self.content, |tree| Some(View::of(self.fs.names(), tree)));
         Ok(view.lookup(path).await?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.content.size))
     }
 
     /// Returns the part of the attribute tree for the entry at `path`.
     pub(super) async fn attributes(&self, path: &[String]) -> Result<Option<ChildLink>, FsError> {
         let Some(view) = &self.attributes else { return Ok(None) };
-        let view = uncrowded(view, |tree| View::of_attributes(&self.fs, tree));
+        let view = uncrowded(view, |tree| View::of_attributes(self.fs.names(), tree));
         view.link(&p2p_protocol::dag::attribute_path(path)).await
     }
 }

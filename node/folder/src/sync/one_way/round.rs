@@ -18,8 +18,9 @@ use p2p_node_util::{
     progress::JobProgress,
 };
 use p2p_node_vfs::{
-    Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
-    trees::{EditableTree, LossKind, TreePath, WhenTaken},
+    Author, CopyWait, Durability, EditableTree, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest,
+    View, folder_base,
+    trees::{LossKind, TreePath, WhenTaken},
 };
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Lineage, Publication, VersionParent, WriterKind};
 use p2p_protocol::chunker::ChunkerKind;
@@ -113,7 +114,7 @@ impl FolderWorker<OneWayRounds> {
         check_folder(&path).await?;
         self.recall_patterns().await?;
         if order.decision.is_some() {
-            fs.refresh(std::slice::from_ref(&name)).await;
+            fs.names().refresh(std::slice::from_ref(&name)).await;
         }
         let folder = folder_base::identify_async(&path).await;
         let recalled = folder.and_then(|id| folder_base::recall(&self.deps.catalogue, &name, &id));
@@ -155,7 +156,7 @@ impl FolderWorker<OneWayRounds> {
             wait: order.copy_wait(),
             ..TreeRequest::default()
         };
-        let transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
+        let transaction = fs.writer().begin_tree(request, Author::Sync(sequence)).await?;
         let previous = self.usable(standing.previous.clone(), &transaction, order).await?;
         Ok(Some(BegunVersion { transaction, standing, previous, heads_before, rights, sequence, is_first }))
     }
@@ -229,7 +230,7 @@ impl FolderWorker<OneWayRounds> {
             !order.changed.is_everything() && (self.direction.has_changed_link || found.has_changed_link);
         let lost = match &previous {
             _ if deletes => Some(Vec::new()),
-            Some(previous) => match fs.lost_entries(previous, link.cid).await {
+            Some(previous) => match fs.trees().lost_entries(previous, link.cid).await {
                 Err(why) if order.reread && self.is_beyond_reach(&why) => None,
                 lost => Some(lost?),
             },
@@ -255,7 +256,7 @@ impl FolderWorker<OneWayRounds> {
             files: order.changed.is_everything().then_some(files),
             repositories: found.repositories.clone(),
             has_unread,
-            deleted_lately: self.record.deleted.count(fs.running_seconds()),
+            deleted_lately: self.record.deleted.count(fs.names().running_seconds()),
         };
         let Some(deletions) = losses::decide(&self.record, changes) else {
             // The directory nodes built by this walk are in no version, so the next walk must resend them.
@@ -333,10 +334,11 @@ impl FolderWorker<OneWayRounds> {
     ) -> Result<Option<EditableTree>> {
         let fs = &self.deps.fs;
         let folder = previous.filter(|old| matches!(old.kind, ContentKind::Directory | ContentKind::Sealed));
-        let tree = folder.and_then(|old| fs.open_version(old).ok()).filter(|old| old.content_key() == next.key());
+        let tree =
+            folder.and_then(|old| fs.names().open_version(old).ok()).filter(|old| old.content_key() == next.key());
         let Some(tree) = tree else { return Ok(None) };
         if order.reread {
-            let read = View::of(fs, tree.clone()).is_directory(&[]).await;
+            let read = View::of(fs.names(), tree.clone()).is_directory(&[]).await;
             let is_unreachable = read.is_err_and(|why| self.is_beyond_reach(&why));
             return Ok((!is_unreachable).then_some(tree));
         }
@@ -344,7 +346,7 @@ impl FolderWorker<OneWayRounds> {
         let is_due = order.decision.is_some()
             || order.changed.is_everything() && signs.are_new_since(self.losses_checked.as_ref());
         if is_due && signs.can_be_checked(&self.deps) {
-            if !fs.has_copies(&tree.head).await? {
+            if !fs.names().has_copies(&tree.head).await? {
                 return Err(FsError::Unavailable(tree.name).into());
             }
             self.losses_checked = Some(signs);
@@ -490,7 +492,7 @@ impl FolderWorker<OneWayRounds> {
     /// Counts committed deletions in the deletion guard, or marks the folder as waiting for the user to confirm them.
     fn count_deletions(&mut self, deletions: &RetainedEntries) {
         if deletions.waiting.is_empty() {
-            self.record.deleted.add(deletions.vanished.count, self.deps.fs.running_seconds());
+            self.record.deleted.add(deletions.vanished.count, self.deps.fs.names().running_seconds());
         }
         self.record.hold_deletions(!deletions.waiting.is_empty());
         self.vanished = deletions.vanished.clone();

@@ -47,7 +47,7 @@ impl FolderStanding {
             (_, Some(current)) => (BaseVersion::beside(current), None),
             (_, None) => return,
         };
-        for head in self.heads.iter().filter(|head| head.publisher == fs.local()) {
+        for head in self.heads.iter().filter(|head| head.publisher == fs.names().local()) {
             if Some(head.root) != own_root && head.writer_kind() != Some(WriterKind::Sync) {
                 base.spare(head);
                 self.parent = VersionParent::Folder(base.clone());
@@ -58,8 +58,9 @@ impl FolderStanding {
     /// Determines the standing of the folder with this `record`. `recalled` is the version that the folder matched
     /// after the last `add`, `get` or sync round.
     pub(in crate::sync) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
-        let local = fs.local();
-        let (shared, saved) = (fs.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
+        let local = fs.names().local();
+        let (shared, saved) =
+            (fs.names().writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
         let (is_started, base) = (saved.is_some(), recalled.or(saved));
         let root = base.as_ref().map(|base| base.root);
         let sequence_of = |version: &Publication| {

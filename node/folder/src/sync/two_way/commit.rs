@@ -44,7 +44,7 @@ fn guard(round: &mut RoundContext<'_>, losses: &FolderLosses, found: &FoundChang
     worker.vanished = losses.files.describe();
     let handling = losses.files.handling(GuardFacts {
         left: losses.left,
-        deleted_lately: worker.record.deleted.count(worker.deps.fs.running_seconds()),
+        deleted_lately: worker.record.deleted.count(worker.deps.fs.names().running_seconds()),
         is_asking: worker.record.deletions_wait(),
         answer: match round.order.answer {
             Some(UserAnswer::Undo) => Some(LossHandling::Undo),
@@ -130,7 +130,7 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     }
     match round.order.answer {
         Some(UserAnswer::Delete) => round.worker.record.deleted.confirm(),
-        _ => round.worker.record.deleted.add(deleted, round.worker.deps.fs.running_seconds()),
+        _ => round.worker.record.deleted.add(deleted, round.worker.deps.fs.names().running_seconds()),
     }
     round.snapshot.layout = layout;
     round.snapshot.is_published = true;

@@ -99,7 +99,7 @@ impl TwoWayWorker {
         tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
         lock(&self.save_watch).follow(&order.progress);
         let is_first = self.record.version.is_none();
-        let is_two_way = self.deps.fs.two_way_versions(&self.record.name).is_some();
+        let is_two_way = self.deps.fs.writer().two_way_versions(&self.record.name).is_some();
         order.wishes.founds |= is_first && (!is_two_way || self.record.base.is_some());
         order.wishes.encrypts = self.record.options.encrypt;
         order.wishes.replicas = self.record.copies_to_ask_for(!is_two_way);
@@ -157,7 +157,7 @@ impl TwoWayWorker {
 
     async fn round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         if order.wishes.founds {
-            self.deps.fs.check_joined().await?;
+            self.deps.fs.names().check_joined().await?;
         }
         let snapshot = match self.direction.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
@@ -233,7 +233,7 @@ impl TwoWayWorker {
 
         let has_more = has_more(&outcome);
         let outcome = outcome.map_err(|why| self.deps.explain(why))?;
-        if let Some(versions) = self.deps.fs.two_way_versions(&self.record.name) {
+        if let Some(versions) = self.deps.fs.writer().two_way_versions(&self.record.name) {
             self.record.version = Some(versions.current().version);
             self.record.time_milliseconds = versions.current().time_milliseconds;
             if !has_more && versions.current().chunks.abs_diff(self.direction.warm_chunks) >= WARM_UP_CHUNKS {

@@ -185,13 +185,13 @@ impl FolderWalk {
         progress: watch::Sender<JobProgress>,
     ) -> Result<Self> {
         let record = view.record.clone();
-        let version = deps.fs.merged_view(&record.name).await?.tree().head.clone();
+        let version = deps.fs.writer().merged_view(&record.name).await?.tree().head.clone();
         if reading == Reading::All && record.options.only.is_empty() {
             progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + version.size));
         }
         let mut walk = Self {
             top: record.path(),
-            stored: deps.fs.view_in(version, Vec::new()).await?,
+            stored: deps.fs.names().view_in(version, Vec::new()).await?,
             filter: FolderFilter::default(),
             engine_filter: view.filter.clone(),
             stand_ins: (record.is_two_way() && !view.takes_all_names).then(|| view.inventory_access.clone()),

@@ -83,8 +83,8 @@ impl ReportedDifferences {
             return;
         }
         let name = self.view.borrow().record.name.clone();
-        let Ok(stored) = self.deps.fs.merged_view(&name).await else { return };
-        let Ok(top) = self.deps.fs.view_in(stored.tree().head.clone(), Vec::new()).await else { return };
+        let Ok(stored) = self.deps.fs.writer().merged_view(&name).await else { return };
+        let Ok(top) = self.deps.fs.names().view_in(stored.tree().head.clone(), Vec::new()).await else { return };
         let checks = stream::iter(paths).map(|path| self.damage_at(path, &stored, &top));
         let found = checks.buffer_unordered(CONCURRENT_FILES).filter_map(|found| async { found.ok().flatten() });
         let mut damaged: Vec<_> = found.collect().await;

@@ -31,7 +31,8 @@ impl Excuses {
             | FolderCondition::Removed
             | FolderCondition::Failed(_) => return Self::Everything,
         };
-        let is_merged = deps.fs.two_way_versions(&folder.name).is_none_or(|versions| versions.heads().count() == 1);
+        let is_merged =
+            deps.fs.writer().two_way_versions(&folder.name).is_none_or(|versions| versions.heads().count() == 1);
         Self::Some {
             skipped: folder.skipped.iter().map(|entry| changed_path(&folder.path, Path::new(&entry.path))).collect(),
             has_waiting: is_asking || !is_merged || folder.pending > folder.skipped.len() as u64,

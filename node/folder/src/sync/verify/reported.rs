@@ -57,8 +57,9 @@ impl ReportedDifferences {
     }
 
     pub(super) async fn save(&self, change: impl FnOnce(&mut CheckRecord)) {
-        let mut record =
-            self.load().unwrap_or(CheckRecord { checked_at: self.deps.fs.running_seconds(), ..CheckRecord::default() });
+        let mut record = self
+            .load()
+            .unwrap_or(CheckRecord { checked_at: self.deps.fs.names().running_seconds(), ..CheckRecord::default() });
         change(&mut record);
         record.unexplained = self.list();
         let key = key_of(&self.view.borrow().record.name);

@@ -121,7 +121,7 @@ pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<Fol
         is_resumed: false,
         wait: copy_wait(options),
     };
-    Ok(fs.begin_tree(request, Author::Command).await?)
+    Ok(fs.writer().begin_tree(request, Author::Command).await?)
 }
 
 /// The path that an add reads, as far as it determines what the add inherits.
@@ -213,7 +213,7 @@ impl Adding<'_> {
         let receipt = transaction.commit(Durability::Copies).await?;
         let mut changed = receipt::changed(fs, &receipt, options);
         sites::wait(fs, &receipt, options, &mut changed, progress).await;
-        if options.encrypt.is_some() && options.name.is_some() && fs.shares_names() {
+        if options.encrypt.is_some() && options.name.is_some() && fs.names().shares_names() {
             added.notes.push(ENCRYPTION_NOTE.to_owned());
         }
         added.notes.extend(receipt::removal_note(fs, &receipt).await);

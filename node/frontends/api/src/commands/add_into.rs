@@ -40,10 +40,10 @@ impl TargetFolder {
         };
         // The edit itself asks the peers for newer versions, so they are only queried here if the folder is not found
         // locally.
-        let mut found = fs.resolve_tree(into).await;
+        let mut found = fs.writer().resolve_tree(into).await;
         if found.is_err() && !options.local {
-            fs.refresh(std::slice::from_ref(into)).await;
-            found = fs.resolve_tree(into).await;
+            fs.names().refresh(std::slice::from_ref(into)).await;
+            found = fs.writer().resolve_tree(into).await;
         }
         let (tree, path) = found.map_err(|why| match why.is_unused_name() {
             true => {
@@ -52,8 +52,8 @@ impl TargetFolder {
             false => why.into(),
         })?;
         let transaction =
-            fs.begin(tree.clone())?.waiting_for(copy_wait(options)).omitting_attributes(options.no_preserve);
-        match fs.locate_entry(&tree, &path).await {
+            fs.writer().begin(tree.clone())?.waiting_for(copy_wait(options)).omitting_attributes(options.no_preserve);
+        match fs.trees().locate_entry(&tree, &path).await {
             Ok(entry) if !entry.is_directory => Err(FsError::NotFolder(join_path(&tree.name, &path)).into()),
             Ok(_) | Err(FsError::NotFound(_)) => Ok(Some(Self { transaction, path, options: options.clone() })),
             Err(why) => Err(why.into()),
@@ -80,8 +80,8 @@ impl TargetFolder {
         }
         let mut changed = receipt::changed(fs, &receipt, &self.options);
         super::sites::wait(fs, &receipt, &self.options, &mut changed, progress).await;
-        let root = fs.short_reference(&receipt.publication);
-        let earlier = receipt.before.as_ref().map(|before| fs.exact_reference(before)).unwrap_or_default();
+        let root = fs.names().short_reference(&receipt.publication);
+        let earlier = receipt.before.as_ref().map(|before| fs.names().exact_reference(before)).unwrap_or_default();
         let mut placed = receipt.placed.into_iter();
         let outcomes = staged.into_iter().zip(linked).map(|(mut added, linked)| {
             linked?;

@@ -6,7 +6,7 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{ConflictCopyLine, ConflictLine, ConflictResolution, rfc3339},
 };
-use p2p_node_vfs::two_way::{CURRENT_SIDE, ConflictChoice, ConflictCopy, FileConflict};
+use p2p_node_vfs::{CURRENT_SIDE, ConflictChoice, ConflictCopy, FileConflict};
 use p2p_protocol::Cid;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +76,7 @@ impl ApiCommand for ResolveConflictRequest {
             path: resolved.path.join("/"),
             label: resolved.label,
             beside: resolved.beside.into_iter().map(|name| [above, &[name]].concat().join("/")).collect(),
-            before: resolved.receipt.before.map(|before| fs.exact_reference(&before)),
+            before: resolved.receipt.before.map(|before| fs.names().exact_reference(&before)),
         }))
     }
 }

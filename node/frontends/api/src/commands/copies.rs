@@ -34,12 +34,12 @@ impl ApiCommand for CopiesRequest {
             let hint = format!("use a number from {MIN_REPLICAS} to {MAX_REPLICAS}");
             return Err(Error::usage(format!("{copies} is not a valid number of copies")).hint(hint));
         }
-        let lines = stream::iter(node.fs().find_whole_names(reference).await?).then(move |version| {
+        let lines = stream::iter(node.fs().writer().find_whole_names(reference).await?).then(move |version| {
             let fs = node.fs().clone();
             async move {
                 let CopyCount { name, copies, lowered_from, receipt } = match copies {
-                    Some(copies) => fs.set_copy_count(&version, copies).await?,
-                    None => fs.copy_count(&version).await?,
+                    Some(copies) => fs.writer().set_copy_count(&version, copies).await?,
+                    None => fs.writer().copy_count(&version).await?,
                 };
                 let short = receipt.and_then(|receipt| receipt::plain(&fs, &receipt).short);
                 Ok(CopiesLine { name, copies, lowered_from, short })

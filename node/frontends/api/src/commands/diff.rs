@@ -26,7 +26,7 @@ impl ApiCommand for DiffRequest {
     type Answer = DiffLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DiffLine> {
-        let (name, changes) = node.fs().past().diff(&self.old, self.new).await?;
+        let (name, changes) = node.fs().history().diff(&self.old, self.new).await?;
         Ok(item_stream(changes.into_iter().map(move |FileChange { path, kind }| DiffLine {
             change: path_event(&kind),
             path: if path.is_empty() { name.clone() } else { path.join("/") },

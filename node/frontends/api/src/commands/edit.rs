@@ -10,8 +10,8 @@ use p2p_node_daemon::{
 };
 use p2p_node_util::plain_text;
 use p2p_node_vfs::{
-    Durability, Fs, FsError, Transaction, View,
-    trees::{EditableTree, WhenTaken, join_path},
+    Durability, EditableTree, Fs, FsError, Transaction, View,
+    trees::{WhenTaken, join_path},
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,20 +63,20 @@ impl ApiCommand for MkdirRequest {
         let Self { references, parents } = self;
         let (fs, mut plan) = (node.fs(), EditPlan::default());
         let mut new: Vec<(String, Transaction)> = Vec::new();
-        fs.refresh(&references).await;
+        fs.names().refresh(&references).await;
         for reference in &references {
-            match fs.resolve_tree(reference).await {
-                Ok((tree, path)) => plan.of(&tree, fs.begin(tree.clone())?).mkdir(&path, parents),
+            match fs.writer().resolve_tree(reference).await {
+                Ok((tree, path)) => plan.of(&tree, fs.writer().begin(tree.clone())?).mkdir(&path, parents),
                 Err(why) if why.is_unused_name() => {
                     let mut parts = reference.split('/').filter(|part| !part.is_empty());
-                    let name = fs.valid_name(parts.next().unwrap_or_default().trim())?;
+                    let name = fs.writer().valid_name(parts.next().unwrap_or_default().trim())?;
                     let path: Vec<_> = parts.map(str::to_owned).collect();
                     let parents = parents || path.is_empty();
                     if new.iter().all(|(known, _)| *known != name) {
                         if !parents {
                             return Err(FsError::NoFolder(name).into());
                         }
-                        new.push((name.clone(), fs.begin_new(&name).await?));
+                        new.push((name.clone(), fs.writer().begin_new(&name).await?));
                     }
                     new.iter_mut().filter(|(known, _)| *known == name).for_each(|(_, of)| of.mkdir(&path, parents));
                 }
@@ -110,8 +110,8 @@ impl ApiCommand for MvRequest {
         if self.sources.is_empty() {
             return Err(Error::usage("There is nothing to move"));
         }
-        fs.refresh(&[&self.sources[..], std::slice::from_ref(&self.destination)].concat()).await;
-        let (arrived, plan, names) = match fs.resolve_tree(&self.destination).await {
+        fs.names().refresh(&[&self.sources[..], std::slice::from_ref(&self.destination)].concat()).await;
+        let (arrived, plan, names) = match fs.writer().resolve_tree(&self.destination).await {
             Ok((tree, path)) => self.move_into(fs, &tree, path).await?,
             Err(why) if why.is_unused_name() && !self.destination.contains('/') && self.sources.len() == 1 => {
                 return Ok(item_stream(self.rename(fs).await?));
@@ -123,7 +123,7 @@ impl ApiCommand for MvRequest {
         let paths = commit_each(fs.clone(), plan.into_transactions().collect());
         let names = stream::iter(names).then(move |moved| {
             let node = node.clone();
-            async move { Ok(receipt::plain(node.fs(), &node.fs().remove_moved(&moved).await?)) }
+            async move { Ok(receipt::plain(node.fs(), &node.fs().writer().remove_moved(&moved).await?)) }
         });
         Ok(item_stream([arrived]).chain(paths).chain(names).boxed())
     }
@@ -135,32 +135,33 @@ type HalfMove = (Changed, EditPlan, Vec<EditableTree>);
 
 impl MvRequest {
     async fn rename(&self, fs: &Fs) -> Result<[Changed; 2]> {
-        let ((tree, path), name) = (fs.resolve_tree(&self.sources[0]).await?, fs.valid_name(self.destination.trim())?);
+        let ((tree, path), name) =
+            (fs.writer().resolve_tree(&self.sources[0]).await?, fs.writer().valid_name(self.destination.trim())?);
         if let Some((_, above)) = path.split_last() {
             let hint = format!("to rename it within its folder, use {}/{name}", join_path(&tree.name, above));
             return Err(Error::from(FsError::NoFolder(name)).hint(hint));
         }
-        Ok(fs.rename(&tree, &name).await?.map(|receipt| receipt::plain(fs, &receipt)))
+        Ok(fs.history().rename(&tree, &name).await?.map(|receipt| receipt::plain(fs, &receipt)))
     }
 
     async fn move_into(&self, fs: &Fs, target: &EditableTree, path: Vec<String>) -> Result<HalfMove> {
         let needs_folder = self.sources.len() > 1 || self.destination.ends_with('/') || path.is_empty();
-        let folder = match fs.locate_entry(target, &path).await {
+        let folder = match fs.trees().locate_entry(target, &path).await {
             Ok(entry) if entry.is_directory => Some(entry.path),
             Ok(_) | Err(FsError::NotFound(_)) if !needs_folder => None,
             Ok(_) => return Err(FsError::NotFolder(join_path(&target.name, &path)).into()),
             Err(FsError::NotFound(path)) => return Err(FsError::NoFolder(path).into()),
             Err(why) => return Err(why.into()),
         };
-        let mut arrival = fs.begin(target.clone())?;
+        let mut arrival = fs.writer().begin(target.clone())?;
         let (mut plan, mut names) = (EditPlan::default(), Vec::new());
         let (mut file_names, mut remarks) = (HashSet::new(), Vec::new());
         let mut found = Vec::new();
         let mut carried = HashSet::new();
         for source in &self.sources {
-            let (tree, from) = fs.resolve_tree(source).await?;
-            let entry = fs.locate_entry(&tree, &from).await?;
-            let logs = View::of(fs, tree.clone()).logs_of(&entry.path).await?;
+            let (tree, from) = fs.writer().resolve_tree(source).await?;
+            let entry = fs.trees().locate_entry(&tree, &from).await?;
+            let logs = View::of(fs.names(), tree.clone()).logs_of(&entry.path).await?;
             carried.extend(logs.beside(&entry.path).map(|(log, _)| join_path(&tree.name, &log)));
             found.push((source, tree, from, entry, logs));
         }
@@ -173,8 +174,8 @@ impl MvRequest {
                 return Err(Error::usage(format!("Several of the items to move are called {file_name}")));
             }
             let to = folder.as_ref().map_or_else(|| path.clone(), |folder| [&folder[..], &[file_name]].concat());
-            let mode = if self.force { View::of(fs, target.clone()).notable_mode_at(&to).await? } else { None };
-            let view = View::of(fs, tree.clone());
+            let mode = if self.force { View::of(fs.names(), target.clone()).notable_mode_at(&to).await? } else { None };
+            let view = View::of(fs.names(), tree.clone());
             if tree.is_same(target) {
                 if from.is_empty() {
                     return Err(FsError::IntoItself(tree.name).into());
@@ -198,17 +199,18 @@ impl MvRequest {
             arrival.put_logs(&to, &logs);
             // A two-way name has no attribute tree.
             let is_two_way = target.head.lineage.has_state;
-            let link = if is_two_way { fs.link_with_modes(&tree, &entry.path, entry.link).await? } else { entry.link };
+            let link =
+                if is_two_way { fs.trees().link_with_modes(&tree, &entry.path, entry.link).await? } else { entry.link };
             match arrival.with_mode(&view, &entry.path, mode).await? {
                 Some(file) => arrival.put_file(&to, file),
                 None => arrival.put(&to, link, taken),
             }
             arrival.carry_attributes(&to, &tree, &entry.path).await?;
             if from.is_empty() {
-                remarks.extend(fs.check_whole_move(&tree)?);
+                remarks.extend(fs.history().check_whole_move(&tree)?);
                 names.push(tree);
             } else {
-                let departure = plan.of(&tree, fs.begin_removal(tree.clone(), &[from]).await?);
+                let departure = plan.of(&tree, fs.writer().begin_removal(tree.clone(), &[from]).await?);
                 departure.remove_copied(&entry.path, entry.link.cid, &logs);
             }
         }

@@ -71,7 +71,7 @@ impl FindRequest {
             let root = reference.trim().trim_end_matches('/').to_owned();
             // Match against the stored name and path, not the reference. A reference may contain a CID or a peer id,
             // which short search words would match by accident.
-            let top = match fs.find_version(&reference) {
+            let top = match fs.names().find_version(&reference) {
                 Ok((version, path)) => join_path(version.name.as_deref().unwrap_or_default(), &path),
                 Err(_) => String::new(),
             };
@@ -80,7 +80,7 @@ impl FindRequest {
 
         let trees = fs.find(text, limit, only).await?;
         Ok(item_stream(trees.into_iter().flat_map(move |(version, matches)| {
-            lines(display_name(&version), node.fs().short_reference(&version), matches)
+            lines(display_name(&version), node.fs().names().short_reference(&version), matches)
         })))
     }
 }

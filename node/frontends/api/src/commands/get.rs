@@ -57,7 +57,7 @@ impl ApiCommand for GetRequest {
             Ok(written) => written,
             Err(why) => return Err(with_readable_version(fs, &reference, why).await),
         };
-        let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
+        let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.names().label(peer)?))).collect();
         let mut got = Got::of(written, began.elapsed(), labels);
         got.others = others_of(node.fs(), &reference);
         Ok(single_item(got))

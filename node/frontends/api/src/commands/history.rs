@@ -27,13 +27,14 @@ impl ApiCommand for HistoryRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<VersionLine> {
         let fs = node.fs();
-        if fs.is_path(&self.reference) {
+        if fs.names().is_path(&self.reference) {
             return Ok(item_stream(path_lines(fs, &self.reference).await?));
         }
-        let versions = fs.history(&self.reference).await?;
-        let current = versions.first().and_then(|newest| fs.current_of(newest));
-        let counts = if self.brief { vec![None; versions.len()] } else { fs.past().count_changes(&versions).await };
-        let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
+        let versions = fs.writer().list_versions(&self.reference).await?;
+        let current = versions.first().and_then(|newest| fs.names().current_of(newest));
+        let counts = if self.brief { vec![None; versions.len()] } else { fs.history().count_changes(&versions).await };
+        let devices =
+            if self.brief { vec![None; versions.len()] } else { fs.writer().authoring_devices(&versions).await };
         let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
             device,
             current: current.as_ref() == Some(version),
@@ -50,8 +51,8 @@ impl ApiCommand for HistoryRequest {
 }
 
 async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
-    let versions = fs.past().path_history(reference).await?;
-    let devices = fs.authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
+    let versions = fs.history().path_history(reference).await?;
+    let devices = fs.writer().authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
     let line = |(at, (PathVersion { version, path, moved_to, change, entry }, device))| VersionLine {
         device,
         cid: entry.link.cid.to_string(),
@@ -75,7 +76,7 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         kind: version.kind.into(),
         size: version.size,
         publisher: version.publisher.to_string(),
-        publisher_label: fs.label(&version.publisher),
+        publisher_label: fs.names().label(&version.publisher),
         device: None,
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),

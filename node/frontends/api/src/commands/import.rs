@@ -44,7 +44,7 @@ impl ApiCommand for ImportRequest {
         check_no_folder(&options)?;
         // Begin a throwaway transaction, so that an import that would be refused fails before the archive is read.
         begin_tree(fs, &options, None).await?.take_key(None)?;
-        let archive = fs.archives().read(content, &shown, &call.progress).await?;
+        let archive = fs.writer().archives().read(content, &shown, &call.progress).await?;
         if options.name.is_some() && archive.roots.len() > 1 {
             return Err(Error::usage(format!(
                 "{shown} has {} roots, which cannot share one name",

@@ -24,6 +24,6 @@ impl ApiCommand for InterpretRequest {
     type Answer = TypedReference;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<TypedReference> {
-        Ok(single_item(node.fs().interpret(&self.reference, &self.directory.0).await))
+        Ok(single_item(node.fs().names().interpret(&self.reference, &self.directory.0).await))
     }
 }

@@ -46,7 +46,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
     let mut grants = Vec::new();
     let mut warnings = Vec::new();
     for name in &typed.only {
-        let is_exact = fs.named(name).active().next().is_some();
+        let is_exact = fs.names().named(name).active().next().is_some();
         let name = if is_exact { name } else { name.trim().trim_end_matches('/') };
         if name.contains('/') {
             return Err(Error::usage(format!(
@@ -54,24 +54,24 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
             ))
             .hint("`p2p-node ls` lists them"));
         }
-        let name = fs.valid_name(name)?;
+        let name = fs.writer().valid_name(name)?;
         if only.contains(&name) {
             continue;
         }
-        if fs.current_named(&name).await.is_none() {
+        if fs.names().current_named(&name).await.is_none() {
             // Prefer the error from `history`, because it suggests a stored name that differs only in case.
-            let why = match fs.history(&name).await {
+            let why = match fs.writer().list_versions(&name).await {
                 Err(unknown @ ReadError::UnknownName(_)) => unknown,
                 _ => ReadError::UnknownName(name.clone()),
             };
             warnings.push(format!("The login will see {name} once it exists: {why}"));
         }
-        if fs.named(&name).offered().len() > 1 {
+        if fs.names().named(&name).offered().len() > 1 {
             warnings.push(format!("Several unrelated folders are called {name}. The login sees only this machine's."));
         }
         grants.push(fs.anchor_name(&name).await?);
         if !typed.read_only
-            && let Some((_, machine)) = fs.claim_against_drive(&name)
+            && let Some((_, machine)) = fs.names().claim_against_drive(&name)
         {
             warnings.push(format!("The login cannot change {name} while {machine} is its only writer."));
         }

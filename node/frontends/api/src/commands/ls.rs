@@ -19,10 +19,10 @@ impl ApiCommand for LsRequest {
     type Answer = CatalogueLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CatalogueLine> {
-        let lines = node.fs().names().await.map(move |entry| {
+        let lines = node.fs().writer().list_names().await.map(move |entry| {
             let (entry, fs) = (entry?, node.fs());
             let mut line = CatalogueLine::of(&entry, fs);
-            line.others = fs.others(&entry).iter().map(|other| OtherVersion::of(other, fs)).collect();
+            line.others = fs.names().others(&entry).iter().map(|other| OtherVersion::of(other, fs)).collect();
             Ok(line)
         });
         Ok(lines.boxed())

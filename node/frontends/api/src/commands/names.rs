@@ -32,20 +32,20 @@ impl ApiCommand for LsRemovedRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RemovedLine> {
         let fs = node.fs();
-        let gap = fs.check_first_names().await.err();
+        let gap = fs.names().check_first_names().await.err();
         let mut lines = Vec::new();
         let mut entries = Vec::new();
-        for line in fs.trashed().await {
-            let content = fs.past().content_in_trash(&line).await;
+        for line in fs.names().trashed().await {
+            let content = fs.history().content_in_trash(&line).await;
             let milliseconds = line.current().time_milliseconds;
             entries.push(RemovedEntry { name: display_name(&content), content: content.root, milliseconds });
             lines.push((milliseconds, removed_line(fs, &line, &content)));
         }
-        for ((_, line), moved_to) in lines.iter_mut().zip(fs.past().destinations(&entries).await) {
+        for ((_, line), moved_to) in lines.iter_mut().zip(fs.history().destinations(&entries).await) {
             line.moved_to = line.moved_to.take().or(moved_to);
         }
         if self.versions {
-            for dropped in fs.past().dropped_versions(None)? {
+            for dropped in fs.history().dropped_versions(None)? {
                 lines.push((dropped.dropped_milliseconds, dropped_line(fs, &dropped)));
             }
         }
@@ -62,27 +62,28 @@ async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Resu
     let mut first_failure = None;
     let first_path = lines.len();
     let mut entries = Vec::new();
-    let mut names = fs.names().await;
+    let mut names = fs.writer().list_names().await;
     while let Some(current) = names.try_next().await? {
         let is_folder = matches!(current.kind, ContentKind::Directory | ContentKind::Sealed);
         if current.name.is_none()
             || current.version == 1
             || !is_folder
-            || !fs.may_change(&current)
-            || !fs.may_see(&current)
+            || !fs.names().may_change(&current)
+            || !fs.names().may_see(&current)
         {
             continue;
         }
-        let (paths, failure) = match fs.past().removed_paths(&fs.exact_reference(&current), None, usize::MAX).await {
-            Ok(found) => found,
-            Err(FsError::NoKey(_)) => continue,
-            Err(why) => (Vec::new(), Some(why)),
-        };
+        let (paths, failure) =
+            match fs.history().removed_paths(&fs.names().exact_reference(&current), None, usize::MAX).await {
+                Ok(found) => found,
+                Err(FsError::NoKey(_)) => continue,
+                Err(why) => (Vec::new(), Some(why)),
+            };
         first_failure = first_failure.or(failure);
         entries.extend(paths.iter().map(removed_entry));
         lines.extend(paths.into_iter().map(|removed| (removed.removed_milliseconds, path_line(fs, &current, removed))));
     }
-    for ((_, line), moved_to) in lines[first_path..].iter_mut().zip(fs.past().destinations(&entries).await) {
+    for ((_, line), moved_to) in lines[first_path..].iter_mut().zip(fs.history().destinations(&entries).await) {
         line.moved_to = moved_to;
     }
     first_failure.map_or(Ok(()), Err)
@@ -97,7 +98,7 @@ fn path_line(fs: &Fs, current: &Publication, removed: RemovedPath) -> RemovedLin
         kind: removed.entry.kind.into(),
         size: removed.entry.content.size,
         publisher: current.publisher.to_string(),
-        publisher_label: fs.label(&current.publisher),
+        publisher_label: fs.names().label(&current.publisher),
         version: removed.version,
         updated: rfc3339(removed.removed_milliseconds),
         saved: None,
@@ -118,38 +119,39 @@ fn dropped_line(fs: &Fs, dropped: &DroppedVersion) -> RemovedLine {
         kind: version.kind.into(),
         size: version.size,
         publisher: version.publisher.to_string(),
-        publisher_label: fs.label(&version.publisher),
+        publisher_label: fs.names().label(&version.publisher),
         version: version.version,
         updated: rfc3339(dropped.dropped_milliseconds),
         saved: Some(rfc3339(version.time_milliseconds)),
         until: rfc3339(dropped.until_milliseconds),
         versions: 1,
         waits_for: Vec::new(),
-        reference: fs.exact_reference(version),
+        reference: fs.names().exact_reference(version),
     }
 }
 
 fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine {
-    let (mark, period) = (line.current(), u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX));
-    let labelled = |peer| LabelledPeer::new(&peer, fs.label(&peer));
-    let is_only =
-        |name: &&String| fs.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty());
+    let (mark, period) = (line.current(), u64::try_from(fs.names().trash_period().as_millis()).unwrap_or(u64::MAX));
+    let labelled = |peer| LabelledPeer::new(&peer, fs.names().label(&peer));
+    let is_only = |name: &&String| {
+        fs.names().named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty())
+    };
     RemovedLine {
         scope: RemovalScope::Name,
-        moved_to: fs.past().new_name_of(line),
+        moved_to: fs.history().new_name_of(line),
         name: display_name(mark),
         cid: content.root.to_string(),
         kind: mark.kind.into(),
         size: content.size,
         publisher: mark.publisher.to_string(),
-        publisher_label: fs.label(&mark.publisher),
+        publisher_label: fs.names().label(&mark.publisher),
         version: mark.version,
         updated: rfc3339(mark.time_milliseconds),
         saved: None,
         until: rfc3339(mark.time_milliseconds.saturating_add(period).min(MAX_TIME_MILLISECONDS)),
         versions: line.versions().iter().filter(|version| version.is_content()).count().max(1) as u64,
         waits_for: line.keepers().into_iter().map(labelled).collect(),
-        reference: mark.name.as_ref().filter(is_only).cloned().unwrap_or_else(|| fs.exact_reference(mark)),
+        reference: mark.name.as_ref().filter(is_only).cloned().unwrap_or_else(|| fs.names().exact_reference(mark)),
     }
 }
 
@@ -172,5 +174,5 @@ impl ApiCommand for OthersRequest {
 
 /// Returns the concurrent versions that `reference` ignores because it specifies neither a machine nor a version.
 pub(super) fn others_of(fs: &Fs, reference: &str) -> Vec<OtherVersion> {
-    fs.passed_over(reference).iter().map(|other| OtherVersion::of(other, fs)).collect()
+    fs.names().passed_over(reference).iter().map(|other| OtherVersion::of(other, fs)).collect()
 }

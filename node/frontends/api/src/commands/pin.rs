@@ -68,7 +68,7 @@ impl ApiCommand for LsPinnedRequest {
         for pinned in node.fs().pins()? {
             let mut line = CatalogueLine::of(&pinned.content, node.fs());
             line.pinned = Some(pinned_by(&pinned));
-            line.incomplete = !node.fs().holds_all(&pinned.content).await;
+            line.incomplete = !node.fs().names().holds_all(&pinned.content).await;
             lines.push(line);
         }
         Ok(item_stream(lines))

@@ -124,7 +124,7 @@ impl ApiCommand for PreviousVersionRequest {
             }
         };
         let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
-        let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
+        let reread_period = fs.writer().reread_period().map(|period| period.as_secs_f64().ceil() as u64);
         let previous = transaction.previous_version();
         let found = if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
         let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {

@@ -22,7 +22,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
         let is_explicit = options.replicas.is_some() || options.wait.is_some();
         let wanted =
             if is_explicit { version.replicas } else { fs.pair_policy().required(version.replicas, report.seen) };
-        assess_copies(report, &fs.describe_failures(&report.failures), wanted.min(report.quorum), options)
+        assess_copies(report, &fs.names().describe_failures(&report.failures), wanted.min(report.quorum), options)
     };
     let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
     // With `--local` or `--wait 1`, the user has asked not to wait for a second machine.
@@ -33,24 +33,25 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
         warnings.clear();
     }
     if let Some((confirmed, expected)) = &receipt.confirmation {
-        short = short.or_else(|| shortfall_error(confirmed, &fs.describe_failures(&confirmed.failures), *expected));
-        warnings.extend(quorum_warning(confirmed, fs.away().len()));
+        short =
+            short.or_else(|| shortfall_error(confirmed, &fs.names().describe_failures(&confirmed.failures), *expected));
+        warnings.extend(quorum_warning(confirmed, fs.names().away().len()));
     }
     let short = short.or(unsaved);
     let name = display_name(version);
-    let own = || fs.exact_reference(version);
+    let own = || fs.names().exact_reference(version);
     warnings.extend(receipt.remarks.iter().filter_map(|remark| {
         Some(match remark {
             VersionRemark::Yields(current) => format!(
                 "{name} still points to {}, which has changes that this copy lacks. This copy is kept as {}. To make \
                  it the current version, add it with --replace.",
-                fs.exact_reference(current),
+                fs.names().exact_reference(current),
                 own()
             ),
             VersionRemark::Conflict(other) => format!(
                 "{name} has a conflict. This change is only in {}, which lacks the changes made in {}.",
                 own(),
-                fs.exact_reference(other)
+                fs.names().exact_reference(other)
             ),
             VersionRemark::Ambiguous(why) => why.clone(),
             VersionRemark::Incomplete(why) => format!("Some earlier files of {name} have no copy yet: {why}."),
@@ -64,7 +65,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
             VersionRemark::FolderStays(folder) => {
                 let above =
                     folder.as_deref().filter(|folder| folder.ends_with(&name)).and_then(std::path::Path::parent);
-                let reference = fs.numbered_reference(version);
+                let reference = fs.names().numbered_reference(version);
                 let get = match above {
                     Some(above) => command("get {} {} --force", &[&reference, &above.to_string_lossy()]),
                     None => command("get {} NEW_FOLDER", &[&reference]),
@@ -90,19 +91,20 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     let name = display_name(&receipt.publication);
     let note = |remark: &VersionRemark| match remark {
         VersionRemark::Namesake(other) => {
-            let [other, own] = [&**other, &receipt.publication].map(|of| fs.machine_in_reference(&of.publisher));
+            let [other, own] =
+                [&**other, &receipt.publication].map(|of| fs.names().machine_in_reference(&of.publisher));
             Some(format!(
                 "{other}/{name} also exists, so this one is {own}/{name}; use --replace to make them one folder"
             ))
         }
         VersionRemark::Replaces(replaced) => {
-            let restore = command("restore {}", &[&fs.exact_reference(replaced)]);
+            let restore = command("restore {}", &[&fs.names().exact_reference(replaced)]);
             Some(format!(
                 "this undoes changes made to {name} elsewhere, such as uploads; to get them back, run `{restore}`"
             ))
         }
         VersionRemark::MixedIn(before) => {
-            let restore = command("restore {}", &[&fs.exact_reference(before)]);
+            let restore = command("restore {}", &[&fs.names().exact_reference(before)]);
             Some(format!(
                 "{name} is synced in both directions, and this folder did not come from it. The folder's files were \
                  added to {name} on every machine, as conflict copies where they differ; to undo this, run `{restore}`"
@@ -127,7 +129,7 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     }
     let old = old.filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
     // The add has already succeeded, so an unreadable earlier version only suppresses the note.
-    let deleted = fs.past().count_deleted(old, new).await.ok()?;
+    let deleted = fs.history().count_deleted(old, new).await.ok()?;
     let files = match deleted.iter().map(|(_, files)| files).sum::<u64>() {
         0 => return None,
         1 => "1 file".to_owned(),

@@ -17,6 +17,6 @@ impl ApiCommand for ReleaseRequest {
     type Answer = Changed;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
-        Ok(single_item(receipt::plain(node.fs(), &node.fs().release(&self.reference).await?)))
+        Ok(single_item(receipt::plain(node.fs(), &node.fs().writer().release(&self.reference).await?)))
     }
 }

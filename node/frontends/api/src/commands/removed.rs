@@ -26,9 +26,9 @@ impl ApiCommand for LsRemovedInsideRequest {
     type Answer = RemovedPathLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RemovedPathLine> {
-        let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
+        let (removed, failure) = node.fs().history().removed_paths(&self.reference, None, usize::MAX).await?;
         let entries = Vec::from_iter(removed.iter().map(removed_entry));
-        let lines = removed.iter().zip(node.fs().past().destinations(&entries).await);
+        let lines = removed.iter().zip(node.fs().history().destinations(&entries).await);
         let lines =
             Vec::from_iter(lines.map(|(removed, moved_to)| Ok(RemovedPathLine { moved_to, ..removed_line(removed) })));
         Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
@@ -70,17 +70,17 @@ pub(super) async fn find(
 ) -> Result<Vec<FoundLine>> {
     let (is_asked, mut references) = (reference.is_some(), Vec::from_iter(reference));
     if !is_asked {
-        let mut names = fs.names().await;
+        let mut names = fs.writer().list_names().await;
         while let Some(version) = names.try_next().await? {
             let is_wanted = version.name.is_some() && only.is_none_or(|only| only.shows(&version));
             if is_wanted && matches!(version.kind, ContentKind::Directory | ContentKind::Sealed) {
-                references.push(fs.short_reference(&version));
+                references.push(fs.names().short_reference(&version));
             }
         }
     }
     let (mut lines, mut left) = (Vec::new(), limit);
     for reference in references {
-        let (removed, failure) = match fs.past().removed_paths(&reference, Some(text.to_owned()), left).await {
+        let (removed, failure) = match fs.history().removed_paths(&reference, Some(text.to_owned()), left).await {
             Err(why) if !is_asked => (Vec::new(), Some(why)),
             found => found?,
         };

@@ -23,13 +23,13 @@ impl ApiCommand for RestoreRequest {
     type Answer = Changed;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
-        if node.fs().is_path(&self.reference) {
-            let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
+        if node.fs().names().is_path(&self.reference) {
+            let (receipt, restored) = node.fs().history().restore_path(&self.reference).await?;
             let mut changed = receipt::plain(node.fs(), &receipt);
             changed.restored = Some(restored);
             return Ok(super::single_item(changed));
         }
-        let versions = node.fs().find_to_restore(&self.reference).await?;
+        let versions = node.fs().history().find_to_restore(&self.reference).await?;
         Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
     }
 }
@@ -46,13 +46,13 @@ impl ApiCommand for RestorePathsRequest {
     type Answer = Changed;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
-        let receipts = node.fs().past().restore_paths(&self.references).await?;
+        let receipts = node.fs().history().restore_paths(&self.references).await?;
         Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
     }
 }
 
 async fn restore(node: LocalNode, content: Publication) -> Result<Changed> {
-    let receipt = node.fs().restore(content).await.map_err(|why| with_gc_hint(why.into()))?;
+    let receipt = node.fs().history().restore(content).await.map_err(|why| with_gc_hint(why.into()))?;
     Ok(receipt::plain(node.fs(), &receipt))
 }
 

@@ -8,8 +8,8 @@ use p2p_node_daemon::{
     report::{Changed, rfc3339_in},
 };
 use p2p_node_vfs::{
-    Durability, RemovalTarget, Transaction,
-    trees::{EditableTree, TreePath, join_path},
+    Durability, EditableTree, RemovalTarget, Transaction,
+    trees::{TreePath, join_path},
 };
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
@@ -66,10 +66,10 @@ impl ApiCommand for RmRequest {
         let fs = node.fs();
         let mut all: Vec<Publication> = Vec::new();
         let mut inside: Vec<(EditableTree, Vec<TreePath>)> = Vec::new();
-        fs.refresh(&Vec::from_iter(self.references.iter().filter(|of| of.contains('/')).cloned())).await;
+        fs.names().refresh(&Vec::from_iter(self.references.iter().filter(|of| of.contains('/')).cloned())).await;
         // All references are resolved first, so that nothing is removed if one fails.
         for reference in &self.references {
-            match fs.find_to_remove(reference, self.now).await? {
+            match fs.history().find_to_remove(reference, self.now).await? {
                 RemovalTarget::Whole(mut currents) => {
                     currents.retain(|current| !all.contains(current));
                     all.extend(currents);
@@ -89,7 +89,7 @@ impl ApiCommand for RmRequest {
             paths.sort_unstable();
             paths.dedup();
             let shown = paths.iter().map(|path| join_path(&tree.name, path)).collect();
-            let mut transaction = fs.begin_removal(tree, &paths).await?;
+            let mut transaction = fs.writer().begin_removal(tree, &paths).await?;
             // Remove in reverse order, so that a folder's entries are removed before the folder itself.
             paths.iter().rev().for_each(|path| transaction.remove(path));
             edits.push((transaction, shown));
@@ -103,7 +103,10 @@ impl ApiCommand for RmRequest {
 
 async fn remove_paths(node: LocalNode, transaction: Transaction, paths: Vec<String>) -> Result<RmResponse> {
     let (fs, receipt) = (node.fs(), transaction.commit(Durability::Copies).await?);
-    let undo = receipt.before.as_ref().map(|old| UndoHint { reference: fs.exact_reference(old), until: String::new() });
+    let undo = receipt
+        .before
+        .as_ref()
+        .map(|old| UndoHint { reference: fs.names().exact_reference(old), until: String::new() });
     Ok(RmResponse {
         changed: receipt::plain(fs, &receipt),
         all_connected: node.status().is_all_connected(),
@@ -114,13 +117,13 @@ async fn remove_paths(node: LocalNode, transaction: Transaction, paths: Vec<Stri
 
 /// Removes the timeline of `current` as a whole.
 async fn remove(node: LocalNode, current: Publication, now: bool) -> Result<RmResponse> {
-    let (fs, receipt) = (node.fs(), node.fs().remove(current, now).await?);
+    let (fs, receipt) = (node.fs(), node.fs().history().remove(current, now).await?);
     let removed = &receipt.publication;
     let reference = removed.name.clone().unwrap_or_else(|| removed.root.to_string());
     Ok(RmResponse {
         changed: receipt::plain(fs, &receipt),
         all_connected: node.status().is_all_connected(),
         paths: Vec::new(),
-        undo: Some(UndoHint { reference, until: rfc3339_in(fs.kept_after(removed)) }),
+        undo: Some(UndoHint { reference, until: rfc3339_in(fs.history().kept_after(removed)) }),
     })
 }

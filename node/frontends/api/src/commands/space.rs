@@ -26,10 +26,10 @@ impl ApiCommand for UsageRequest {
     type Answer = UsageLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<UsageLine> {
-        let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).map(move |version| {
+        let lines = stream::iter(node.fs().history().space_takers(self.reference).await?).map(move |version| {
             let fs = node.fs().clone();
             async move {
-                let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
+                let NameUsage { version, current, trash, versions, is_incomplete } = fs.history().usage(version).await;
                 let (name, replicas) = (display_name(&version), version.replicas);
                 Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
             }
@@ -75,8 +75,8 @@ impl ForgetRequest {
         let fs = node.fs();
         let before = self.before.try_into().unwrap_or(0);
         let Forgotten { name, versions, bytes, delay, others, receipts } =
-            fs.past().forget(&self.reference, before, mode).await?;
-        let waits_for = others.iter().map(|peer| LabelledPeer::new(peer, fs.label(peer)));
+            fs.history().forget(&self.reference, before, mode).await?;
+        let waits_for = others.iter().map(|peer| LabelledPeer::new(peer, fs.names().label(peer)));
         Ok(single_item(ForgetReport {
             name,
             before: rfc3339(before),
@@ -136,10 +136,10 @@ impl ApiCommand for DropPreviewRequest {
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DropPreview> {
         let fs = node.fs();
         let versions = match self.keep {
-            Some(keep) => fs.past().count_dropped_by_keep(&self.reference, keep),
-            None => match fs.find_to_remove(&self.reference, true).await? {
+            Some(keep) => fs.history().count_dropped_by_keep(&self.reference, keep),
+            None => match fs.history().find_to_remove(&self.reference, true).await? {
                 RemovalTarget::Whole(all) => {
-                    all.iter().map(|current| fs.past().count_dropped_by_removal(current)).sum()
+                    all.iter().map(|current| fs.history().count_dropped_by_removal(current)).sum()
                 }
                 RemovalTarget::Path(..) => 0,
             },

@@ -77,7 +77,7 @@ impl ApiCommand for StatRequest {
         let survey = node.fs().stat(&self.reference, self.fresh, self.placement).await?;
         let fs = node.fs().clone();
         let others = others_of(node.fs(), &self.reference);
-        Ok(item_stream(StatPart::of(survey, move |peer| fs.label(peer)).map(move |part| match part {
+        Ok(item_stream(StatPart::of(survey, move |peer| fs.names().label(peer)).map(move |part| match part {
             StatPart::Stat(stat) => StatPart::Stat(StatReport { others: others.clone(), ..stat }),
             placement => placement,
         })))

@@ -103,7 +103,7 @@ impl ApiCommand for SyncStartRequest {
         };
         let Self { options, earlier_patterns, allow_empty, yes, .. } = self;
         let command = SyncCommand { options, earlier_patterns, decision, allow_empty, two_way, yes, paused };
-        Ok(single_item(keep(&node, (&path, node.fs().valid_name(name.trim())?), command, call).await?))
+        Ok(single_item(keep(&node, (&path, node.fs().writer().valid_name(name.trim())?), command, call).await?))
     }
 }
 
@@ -151,7 +151,7 @@ async fn keep(
     // Publishing journalled writes can take a while. Skip it if the command carries a decision, a pause or an exclude
     // pattern, which must reach a running sync round immediately.
     if command.decision == SyncDecision::Scan && !is_pausing && command.options.exclude.is_empty() {
-        fs.publish_writes(&folder.1).await;
+        fs.writer().publish_writes(&folder.1).await;
     }
     let (folder, RoundReport { receipt, mut notes, unmatched, held_patterns, warnings, withheld }) =
         match node.folders().keep(folder, command, call.progress).await {
@@ -189,8 +189,8 @@ async fn keep(
     if !line.two_way {
         line.short = changed.short.or(line.short);
     }
-    if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
-        let own = fs.machine_in_reference(&receipt.publication.publisher);
+    if fs.names().named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
+        let own = fs.names().machine_in_reference(&receipt.publication.publisher);
         line.warnings.push(format!(
             "Another machine uses the same name, so this folder is {own}/{}; {BOTH_CHOICES}.",
             line.name

@@ -33,7 +33,7 @@ pub(super) async fn fetch_vanished(
     let (folder, _) = node.folders().keep(folder, SyncCommand::default(), progress.clone()).await?;
     let FolderCondition::DeletionsWait(vanished) = &folder.condition else { return Ok(()) };
     let fs = node.fs();
-    let own = format!("{}/{}", fs.local(), folder.name);
+    let own = format!("{}/{}", fs.names().local(), folder.name);
     let mut gets = Vec::new();
     for entry in vanished.paths.iter() {
         let path = folder.path.join(entry.join("/"));

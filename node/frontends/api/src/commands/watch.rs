@@ -21,7 +21,7 @@ impl ApiCommand for WatchRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Update> {
         // The subscription precedes the response stream, so that the client misses no later update.
-        let changes = node.fs().watch(self.since).await?;
+        let changes = node.fs().names().watch(self.since).await?;
         let fs = node.fs().clone();
         let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
             let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };

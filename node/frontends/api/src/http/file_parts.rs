@@ -10,7 +10,7 @@ use super::files::HttpResult;
 
 /// Appends a range within a file to `bytes`.
 pub async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Range<u64>) -> HttpResult<()> {
-    let mut pieces = fs.open(file, range.start, range.end - range.start).await?;
+    let mut pieces = fs.names().open(file, range.start, range.end - range.start).await?;
     while let Some(piece) = pieces.try_next().await? {
         bytes.extend_from_slice(&piece);
     }
@@ -25,7 +25,7 @@ pub async fn parse_headers<T>(
     parse: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>,
 ) -> HttpResult<Option<T>> {
     let mut excerpts = FileExcerpts::new(file.content.size);
-    if let Some(start) = fs.peek(file, EXCERPT_BYTES as usize).await {
+    if let Some(start) = fs.names().peek(file, EXCERPT_BYTES as usize).await {
         excerpts.insert(0, start.into());
     }
     for _ in 0..MAX_EXCERPTS {

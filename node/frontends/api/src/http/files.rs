@@ -244,7 +244,7 @@ pub async fn file_response(
     method: &Method,
     range: Option<&str>,
 ) -> HttpResult {
-    let open = |offset, length| api.node.fs().open(file, offset, length).boxed();
+    let open = |offset, length| api.node.fs().names().open(file, offset, length).boxed();
     content_response(api, &file.name, file.content.size, method, range, open).await
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn missing_checksums(fs: &Fs, entries: &[FsEntry]) -> HashMap<C
 async fn checksum(fs: &Fs, file: &FsEntry) -> Option<(Cid, String)> {
     let mut hasher = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
     if file.content.size > 0 {
-        let mut pieces = fs.open(file, 0, file.content.size).await.ok()?;
+        let mut pieces = fs.names().open(file, 0, file.content.size).await.ok()?;
         while let Some(piece) = pieces.try_next().await.ok()? {
             hasher.update(&piece);
         }

@@ -69,7 +69,7 @@ impl SyncFacts {
 impl DavCall {
     fn may_write(&self, view: &View) -> bool {
         !self.scope.read_only
-            && self.fs().takes_drive_writes(view.tree())
+            && self.fs().names().takes_drive_writes(view.tree())
             && view.tree().head.writer_kind() != Some(WriterKind::Restic)
     }
 }
@@ -122,7 +122,7 @@ impl NextcloudState {
     }
 
     async fn describe_name(&self, call: &DavCall, name: &mut DavResource) -> HttpResult<()> {
-        let view = call.fs().view(&name.path[0]).await?;
+        let view = call.fs().writer().view(&name.path[0]).await?;
         let is_writable = call.may_write(&view);
         if name.size.is_some() {
             let file = dated_entry(&view, &[]).await?.ok_or_else(|| not_found(&name.path))?;
@@ -143,7 +143,7 @@ impl NextcloudState {
         with_members: bool,
         query: &PropertyQuery,
     ) -> HttpResult<Option<DavResources>> {
-        let view = match call.fs().merged_view(name).await {
+        let view = match call.fs().writer().merged_view(name).await {
             Err(why) if why.is_unused_name() => return Ok(None),
             view => view?,
         };
@@ -186,7 +186,7 @@ impl NextcloudState {
         let checksums = if with_checksums { missing_checksums(&fs, &entries).await } else { HashMap::new() };
         let describe = move |(at, entry): (usize, FsEntry)| {
             let mut resource = DavResource::of(path_of(at, &entry), &entry);
-            let is_writable = may_write && fs.check_limited_path(&resource.path[1..]).is_ok();
+            let is_writable = may_write && fs.writer().check_limited_path(&resource.path[1..]).is_ok();
             resource.sync = Some(SyncFacts { is_writable, bytes: entry.link.tsize, dimensions });
             resource.tag = resource.tag.or(tags.remove(&at));
             if let Some(checksum) = checksums.get(&entry.content.cid) {

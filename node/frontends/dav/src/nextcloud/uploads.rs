@@ -136,7 +136,7 @@ impl PartedUploads {
         if open.contains_key(&key) {
             return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it already exists"));
         }
-        call.fs().check_announced(announced_bytes.unwrap_or(0))?;
+        call.fs().names().check_announced(announced_bytes.unwrap_or(0))?;
         let own = || open.iter().filter(|((login, _), _)| *login == key.0);
         if own().count() >= MAX_UPLOADS
             && let Some(idlest) = own().min_by_key(|(_, upload)| upload.used).map(|(key, _)| key.clone())
@@ -180,7 +180,7 @@ impl PartedUploads {
         self.with(key, |upload| upload.parts.insert(number, part(None)))?;
         let (_, waiting_bytes) = self.waiting(&key.0);
         let (mut sealed, mut file) = SealedPart::create(&self.directory).await.map_err(|why| unwritable(&why))?;
-        let mut space = call.fs().claim_space();
+        let mut space = call.fs().names().claim_space();
         let mut body = call.body.reader(BodyClaims::default());
         let mut frame = Vec::new();
         let broken = |why: io::Error| failure(StatusCode::BAD_REQUEST, why.to_string());

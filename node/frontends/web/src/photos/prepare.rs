@@ -37,7 +37,7 @@ const MAX_THUMBNAILS: usize = 2000;
 pub(crate) async fn prepare_after_changes(node: LocalNode) {
     let mut prepared = None;
     // A failed subscription may have missed changes, so each new subscription starts with a round.
-    while let Ok(changes) = node.fs().watch(None).await {
+    while let Ok(changes) = node.fs().names().watch(None).await {
         let changes =
             stream::unfold(changes, |mut changes| async move { Some((changes.next().await?.ok()?, changes)) });
         let mut changes = changes.boxed().fuse();
@@ -93,7 +93,7 @@ async fn first_screens(node: &LocalNode) -> Vec<String> {
         let (sender, found) = watch::channel(FoundAlbums::default());
         find_albums(node.clone(), version.clone(), sender).await;
         let albums = found.borrow().albums.clone();
-        sources.push(PhotoSource { reference: node.fs().short_reference(&version), version, albums });
+        sources.push(PhotoSource { reference: node.fs().names().short_reference(&version), version, albums });
         scans.push(found);
     }
     let mut wanted = Vec::new();

@@ -106,12 +106,12 @@ pub(super) struct FoundAlbums {
 /// Scans a version, and reports each step to `found`. Cancel-safe.
 pub(super) async fn find_albums(node: LocalNode, version: Publication, found: watch::Sender<FoundAlbums>) {
     let _turn = SCANS.acquire().await;
-    let Ok(top) = node.fs().view_entry(&node.fs().exact_reference(&version)).await else {
+    let Ok(top) = node.fs().view_entry(&node.fs().names().exact_reference(&version)).await else {
         found.send_modify(|found| found.has_gaps = true);
         return;
     };
     if top.entry.kind == ContentKind::Directory {
-        let id = format!("albums 2 {}", node.fs().short_reference(&version));
+        let id = format!("albums 2 {}", node.fs().names().short_reference(&version));
         let slot = PreviewSlot::new(&node, top.view.tree().content_key(), &id);
         let dates_left = if node.role() == MachineRole::Light { MAX_LIGHT_DATES } else { usize::MAX };
         AlbumScan { node, top, found, dates_left }.run(slot).await;

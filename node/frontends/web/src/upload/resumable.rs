@@ -163,7 +163,7 @@ impl UploadState {
         if let Self::Arriving(stage, offset) = std::mem::take(self) {
             return Ok(Some((stage, offset)));
         }
-        fs.check_announced(file.size)?;
+        fs.names().check_announced(file.size)?;
         let mut stage = fs.begin_upload(&target(file.into.clone()), split_path(&file.path)).await?;
         let mtime = file.modified.map(|time| (time.div_euclid(1000), time.rem_euclid(1000) as u32 * 1_000_000));
         stage.begin_file(&[], FileMetadata { mode: None, mtime })?;

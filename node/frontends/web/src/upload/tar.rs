@@ -105,7 +105,7 @@ impl UploadQuery {
         }
         // A name or path that is too long is refused before its content arrives.
         for reference in self.name.iter().chain(&self.into) {
-            if let Err(why @ ReadError::TooLong { .. }) = fs.find_version(reference) {
+            if let Err(why @ ReadError::TooLong { .. }) = fs.names().find_version(reference) {
                 return Err(why.into());
             }
         }
@@ -206,7 +206,7 @@ async fn stage_archive(
         if is_directory {
             stage.add_directory(inside)?;
         } else {
-            fs.check_announced(entry.effective_size())?;
+            fs.names().check_announced(entry.effective_size())?;
             stage_file(stage, inside, &mut entry, job).await?;
         }
     }

@@ -12,11 +12,12 @@ use p2p_protocol::{
     two_way::copy_name::{label_in_name, name_with_note, parse_copy_name, split_extension},
 };
 
+use super::{ConflictCopy, FileConflict};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
+    features::Features,
     trees::{TreePath, join_path},
-    writer::two_way::{ConflictCopy, FileConflict},
 };
 
 const MARK: &str = " (conflicted copy ";
@@ -67,18 +68,18 @@ pub(crate) fn contested_name(stored: &str, exists: impl Fn(&str) -> bool) -> (St
     }
 }
 
-impl Fs {
+impl Features {
     /// Returns whether the file at `path` in `name` has a conflicted copy with this [`content`](Self::content_id).
     ///
     /// # Errors
     /// Fails if the file's directory or one of its copies cannot be read.
     #[boxed]
     pub async fn has_conflicted_copy(&self, name: &str, path: &[String], content: &p2p_protocol::Cid) -> Result<bool> {
-        let view = self.view(name).await?;
+        let view = self.writer().view(name).await?;
         let (file, above) = path.split_last().ok_or(FsError::AtTop)?;
         for (other, link) in view.links(above).await? {
             if ConflictedCopy::parse(&other).is_some_and(|copy| copy.original == *file)
-                && self.content_id(&view.describe(other, link).await?).await? == *content
+                && self.names().content_id(&view.describe(other, link).await?).await? == *content
             {
                 return Ok(true);
             }
@@ -99,7 +100,7 @@ impl Fs {
         device: Option<String>,
         modified: i64,
     ) -> Result<TreePath> {
-        let view = self.view(name).await?;
+        let view = self.writer().view(name).await?;
         let writer = match device {
             Some(device) => device,
             None => self.last_writer(&view.tree().head, path).await,
@@ -118,16 +119,16 @@ impl Fs {
     /// Returns the name of the machine that last changed `path` in a `version` that has no two-way state.
     pub(crate) async fn last_writer(&self, version: &Publication, path: &[String]) -> String {
         let reference = join_path(version.name.as_deref().unwrap_or_default(), path);
-        let changes = self.past().path_history(&reference).await.unwrap_or_default();
+        let changes = self.history().path_history(&reference).await.unwrap_or_default();
         let last = changes.iter().map(|change| &change.version).find(|of| of.version <= version.version);
-        self.machine_name(&last.unwrap_or(version).publisher)
+        self.names().machine_name(&last.unwrap_or(version).publisher)
     }
 
     /// Finds the conflicted copies in a version that has no two-way state. The search reads each directory only once
     /// while the node runs.
     pub(crate) async fn conflicted_copies(&self, version: &Publication) -> Result<BTreeMap<TreePath, FileConflict>> {
-        let view = self.view_of(version)?;
-        let top = self.resolve(&self.exact_reference(version), false).await?;
+        let view = self.names().view_of(version)?;
+        let top = self.resolve(&self.names().exact_reference(version), false).await?;
         let mut conflicts = BTreeMap::new();
         for (found, _) in self.find_in(&top, "", MARK.trim(), MAX_LISTED).await.found {
             let path = TreePath::from_iter(found.split('/').skip(1).map(str::to_owned));

@@ -18,10 +18,11 @@ use p2p_protocol::{
 
 use super::nextcloud::{ConflictedCopy, contested_name, original_name};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::view::View,
-    trees::{EditableTree, TreePath, composed_path, join_path},
+    features::Features,
+    names::{opening::EditableTree, view::View},
+    trees::{TreePath, composed_path, join_path},
     writer::{
         commit::Receipt,
         transaction::{Durability, If, Transaction},
@@ -75,7 +76,7 @@ struct OpenConflict {
 /// Follows a machine's label to select the file itself, if the machine has also written one of its conflict copies.
 pub const CURRENT_SIDE: &str = " (current)";
 
-impl Fs {
+impl Features {
     /// Resolves the conflict of the file at `reference`, which may also be a conflict copy or a path inside one. If a
     /// machine has several sides, the reference to a copy selects that one. `seen` holds the roots of the sides that
     /// the user has compared.
@@ -89,11 +90,11 @@ impl Fs {
         choice: &ConflictChoice,
         seen: Option<&[Cid]>,
     ) -> Result<ResolvedConflict> {
-        self.refresh(&[reference.to_owned()]).await;
-        let (tree, path) = self.resolve_tree(reference).await?;
+        self.names().refresh(&[reference.to_owned()]).await;
+        let (tree, path) = self.writer().resolve_tree(reference).await?;
         let none = || FsError::NoConflict(join_path(&tree.name, &path));
-        let found = if self.is_in_two_way(&tree.head) {
-            let layout = self.two_way(&tree.name).snapshot(&TwoWayWishes::default()).await?.layout;
+        let found = if self.writer().is_in_two_way(&tree.head) {
+            let layout = self.writer().two_way(&tree.name).snapshot(&TwoWayWishes::default()).await?.layout;
             self.find_conflict(&tree, &layout, &composed_path(&path)).await?
         } else {
             self.find_uploaded_conflict(&tree, &path).await?
@@ -106,7 +107,7 @@ impl Fs {
             return Err(FsError::Changed(shown));
         }
 
-        let mut transaction = self.begin(tree)?;
+        let mut transaction = self.writer().begin(tree)?;
         for side in &conflict.sides {
             for (ending, root) in &side.members {
                 transaction.expect(&conflict.path(&[&side.name, *ending].concat()), If::Is(*root));
@@ -164,7 +165,12 @@ impl Fs {
         let label = |writer| layout.state.seen.label(writer).to_owned();
         let mut sides = Vec::new();
         if let Some(own) = directory.children.get(&name) {
-            let root = self.locate_entry(tree, &[&path[..depth], std::slice::from_ref(&name)].concat()).await?.link.cid;
+            let root = self
+                .trees()
+                .locate_entry(tree, &[&path[..depth], std::slice::from_ref(&name)].concat())
+                .await?
+                .link
+                .cid;
             let labels = layout.directories[*own].heads().map(|head| label(head.place.dot.writer)).collect();
             sides.push(ConflictSide { name: name.clone(), labels, is_file: false, members: vec![("", root)] });
         }
@@ -201,7 +207,7 @@ impl Fs {
     ) -> Result<Option<(OpenConflict, String)>> {
         let Some((named, above)) = path.split_last() else { return Ok(None) };
         let name = original_name(named);
-        let links = View::of(self, tree.clone()).links(above).await?;
+        let links = View::of(self.names(), tree.clone()).links(above).await?;
         let mut sides = Vec::new();
         for (shown, link) in links.iter().filter(|(shown, _)| original_name(shown) == name) {
             let labels = vec![match ConflictedCopy::parse(shown) {
@@ -226,7 +232,7 @@ impl Fs {
         path: String,
     ) -> Result<(&'a ConflictSide, String)> {
         // The state identifies machines by label, and by id only if they have no label, so translate an id.
-        let of_id = machine.parse::<PeerId>().ok().and_then(|peer| self.label(&peer));
+        let of_id = machine.parse::<PeerId>().ok().and_then(|peer| self.names().label(&peer));
         let is_meant = |label: &&String| composed(label) == composed(machine) || Some(*label) == of_id.as_ref();
         let own = conflict.sides.iter().filter_map(|side| Some((side, side.labels.iter().find(is_meant)?.clone())));
         let mut own = Vec::from_iter(own);

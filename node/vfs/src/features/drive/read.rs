@@ -69,23 +69,24 @@ impl Drive {
     /// Fails if the reference is unknown or ambiguous, or is not a folder.
     #[boxed]
     pub async fn locate(&self, reference: &str) -> Result<DrivePath> {
-        let found = self.fs.view_entry(reference).await?;
+        let found = self.features.view_entry(reference).await?;
         if found.entry.kind != ContentKind::Directory {
             return Err(FsError::NotFolder(reference.to_owned()));
         }
         let tree = found.view.tree();
         let has_version = reference.matches('@').count() > join_path(&tree.name, &found.path).matches('@').count();
-        let is_by_name = !has_version && self.fs.find_version(reference).is_ok();
-        if is_by_name && self.fs.view(&tree.name).await.is_ok_and(|current| current.tree().is_same(tree)) {
+        let is_by_name = !has_version && self.features.names().find_version(reference).is_ok();
+        if is_by_name && self.features.writer().view(&tree.name).await.is_ok_and(|current| current.tree().is_same(tree))
+        {
             return Ok(DrivePath { version: None, path: [vec![tree.name.clone()], found.path].concat() });
         }
-        Ok(DrivePath { version: Some(self.fs.exact_reference(&tree.head)), path: found.path })
+        Ok(DrivePath { version: Some(self.features.names().exact_reference(&tree.head)), path: found.path })
     }
 
     /// Enables this machine's read cache, limited to `bytes` or else to the default size.
     #[boxed]
     pub async fn use_cache(&self, bytes: Option<u64>) {
-        self.fs.deps.fetch.size_read_cache(bytes).await;
+        self.features.deps.fetch.size_read_cache(bytes).await;
     }
 
     /// Returns the view that `at` is in, and the path in it.
@@ -99,17 +100,21 @@ impl Drive {
         if let Some(reference) = &at.version {
             let (root, _) = match self.versions.get(reference) {
                 Some(known) if known.1.elapsed() < VERSION_LIFETIME => known,
-                _ => self.versions.insert(reference.clone(), (self.fs.view_entry(reference).await?, Instant::now())),
+                _ => self
+                    .versions
+                    .insert(reference.clone(), (self.features.view_entry(reference).await?, Instant::now())),
             };
             return Ok((root.view, &at.path));
         }
         let (name, path) = at.path.split_first().ok_or(FsError::AtTop)?;
-        let mut view = self.fs.view(name).await?;
+        let mut view = self.features.writer().view(name).await?;
         // Merge now: the background merger could miss the two-second target for showing a remote change.
-        if view.tree().head.lineage.has_state && self.merged.get(name) != Some(self.fs.deps.catalogue.fingerprint()) {
-            self.merged.insert(name.clone(), self.fs.deps.catalogue.fingerprint());
-            let _goes_on = timeout(PEER_TIMEOUT, self.fs.prepare_two_way(&view.tree().head)).await;
-            view = self.fs.view(name).await?;
+        if view.tree().head.lineage.has_state
+            && self.merged.get(name) != Some(self.features.deps.catalogue.fingerprint())
+        {
+            self.merged.insert(name.clone(), self.features.deps.catalogue.fingerprint());
+            let _goes_on = timeout(PEER_TIMEOUT, self.features.writer().prepare_two_way(&view.tree().head)).await;
+            view = self.features.writer().view(name).await?;
         }
         // A reference can be spelled in many ways, but a drive path must match the name exactly.
         if composed(&view.tree().name) == composed(name) {
@@ -161,7 +166,7 @@ impl Drive {
         let tree = self.view(at).await?.0.tree().clone();
         let mut writes = 0;
         if at.version.is_none() {
-            let volume = self.fs.volume(&tree.name);
+            let volume = self.features.writer().volume(&tree.name);
             let state = volume.state.lock().await;
             // The length changes if a write leaves the journal without reaching a version.
             writes = state.last ^ (state.journal.len() as u64).reverse_bits();
@@ -198,7 +203,8 @@ impl Drive {
     /// ambiguous.
     #[boxed]
     pub async fn version_times(&self, name: &str) -> Result<Vec<i64>> {
-        let versions = self.fs.history(name).await?.into_iter().filter(|version| version.is_content());
+        let versions =
+            self.features.writer().list_versions(name).await?.into_iter().filter(|version| version.is_content());
         Ok(versions.map(|version| (version.time_milliseconds / 1000).cast_signed()).collect())
     }
 

@@ -15,17 +15,14 @@ use super::{
     Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_space,
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::{
         claim::Author,
         view::{FsEntry, View},
     },
-    trees::WhenTaken,
-    writer::{
-        commit::CopyWait,
-        transaction::{Durability, If, TreeParent, TreeRequest},
-    },
+    trees::{CopyWait, WhenTaken},
+    writer::transaction::{Durability, If, TreeParent, TreeRequest},
 };
 
 /// Returns a name's status from the catalogue alone. An encrypted name is reported as a directory, because only its
@@ -41,7 +38,7 @@ impl Drive {
 
     pub(super) async fn list_names(&self) -> Result<DriveListing> {
         let mut names = BTreeMap::new();
-        let mut versions = self.fs.all_names().await;
+        let mut versions = self.features.names().all_names().await;
         while let Some(version) = versions.try_next().await? {
             let Some(name) = version.name.clone() else { continue };
             let mut status = status_in_catalogue(&version);
@@ -62,7 +59,7 @@ impl Drive {
             | Ok(Err(FsError::NoKey(_) | FsError::Read(ReadError::Missing { .. } | ReadError::Ambiguous { .. }))) => {}
             Ok(found) => return found,
         }
-        let shared = self.fs.named(&self.fs.published_form(&at.shown()));
+        let shared = self.features.names().named(&self.features.names().published_form(&at.shown()));
         let status = shared.active().next().map(|line| status_in_catalogue(line.current()));
         match status {
             Some(status) if status.kind == DriveKind::Directory => Ok(Some(status.into())),
@@ -74,13 +71,13 @@ impl Drive {
     /// directory during a `mkdir` there.
     pub(super) async fn make_name(&self, at: &DrivePath, metadata: FileMetadata) -> Result<()> {
         let name = exact_name(at)?;
-        let _offline = timeout(PEER_TIMEOUT, self.fs.refresh(std::slice::from_ref(&name))).await;
+        let _offline = timeout(PEER_TIMEOUT, self.features.names().refresh(std::slice::from_ref(&name))).await;
         if self.lookup(at).await?.is_some() {
             return Err(FsError::Exists(at.shown()));
         }
         let wait = CopyWait { local: true, ..CopyWait::default() };
         let request = TreeRequest { name: Some(name), parent: TreeParent::Nothing, wait, ..TreeRequest::default() };
-        let mut transaction = self.fs.begin_tree(request, Author::Command).await?;
+        let mut transaction = self.features.writer().begin_tree(request, Author::Command).await?;
         transaction.stage_empty_directory(metadata).await?;
         transaction.set_directory(&[], metadata);
         transaction.commit(Durability::Copies).await.map(drop)
@@ -88,17 +85,17 @@ impl Drive {
 
     /// Moves a name that is a file or an empty folder to the trash.
     pub(super) async fn remove_name(&self, at: &DrivePath) -> Result<()> {
-        let tree = self.fs.published(&at.shown()).await?;
-        let view = View::of(&self.fs, tree.clone()).impatient();
+        let tree = self.features.writer().published(&at.shown()).await?;
+        let view = View::of(self.features.names(), tree.clone()).impatient();
         if view.is_directory(&[]).await? && !view.links(&[]).await?.is_empty() {
             return Err(FsError::NotEmpty(tree.name));
         }
-        self.fs.remove_moved(&tree).await.map(drop)
+        self.features.writer().remove_moved(&tree).await.map(drop)
     }
 
     /// Returns the trash marker of the name `at`, if the trashed content has this `root`.
     fn trashed_as(&self, at: &DrivePath, root: Cid) -> Option<Publication> {
-        let shared = self.fs.writable(&self.fs.published_form(&at.shown()));
+        let shared = self.features.names().writable(&self.features.names().published_form(&at.shown()));
         let mut marks = shared.timelines().iter().filter(|line| line.is_in_trash()).map(|line| line.current());
         marks.find(|mark| mark.root.hash == root.hash).cloned()
     }
@@ -112,14 +109,14 @@ impl Drive {
         old: Option<&FsEntry>,
     ) -> Result<()> {
         let (mut departure, source) = self.begin(from).await?;
-        let tree = self.fs.published(&from.path[0]).await?;
-        let entry = self.fs.locate_entry(&tree, source).await?;
-        View::of(&self.fs, tree.clone()).check_path_lengths(source, &to.path[0], &to.path[1..]).await?;
+        let tree = self.features.writer().published(&from.path[0]).await?;
+        let entry = self.features.trees().locate_entry(&tree, source).await?;
+        View::of(self.features.names(), tree.clone()).check_path_lengths(source, &to.path[0], &to.path[1..]).await?;
         if from.is_name() && to.is_name() {
-            return self.fs.rename(&tree, &exact_name(to)?).await.map(drop);
+            return self.features.history().rename(&tree, &exact_name(to)?).await.map(drop);
         }
         if from.is_name() {
-            self.fs.check_silent_move(&tree)?;
+            self.features.history().check_silent_move(&tree)?;
         }
         if !to.is_name() {
             let (mut arrival, target) = self.begin(to).await?;
@@ -127,10 +124,11 @@ impl Drive {
                 return Err(FsError::OtherKey(from.shown()));
             }
             make_space(&mut arrival, target, old);
-            let link = self.fs.link_with_modes(&tree, &entry.path, entry.link).await?;
+            let link = self.features.trees().link_with_modes(&tree, &entry.path, entry.link).await?;
             let (view, _) = self.view(to).await?;
             let mode = view.notable_mode_at(target).await?;
-            let with_mode = arrival.with_mode(&View::of(&self.fs, tree.clone()), &entry.path, mode).await?;
+            let with_mode =
+                arrival.with_mode(&View::of(self.features.names(), tree.clone()), &entry.path, mode).await?;
             match with_mode {
                 Some(file) => arrival.put_file(target, file),
                 None => arrival.put(target, link, WhenTaken::Replace),
@@ -142,14 +140,19 @@ impl Drive {
             return Err(FsError::Exists(to.shown()));
         } else if let Some(mark) = self.trashed_as(to, entry.link.cid) {
             // When a move is undone, as from a file manager's trash, restore the name so that it regains its history.
-            self.fs.restore(mark).await?;
+            self.features.history().restore(mark).await?;
         } else if entry.is_directory {
-            self.fs.begin_copy(&exact_name(to)?, &tree, source).await?.commit(Durability::Copies).await?;
+            self.features
+                .writer()
+                .begin_copy(&exact_name(to)?, &tree, source)
+                .await?
+                .commit(Durability::Copies)
+                .await?;
         } else {
             return Err(FsError::AtTop);
         }
         if from.is_name() {
-            return self.fs.remove_moved(&tree).await.map(drop);
+            return self.features.writer().remove_moved(&tree).await.map(drop);
         }
         departure.expect(source, If::Is(entry.link.cid));
         departure.remove(source);
@@ -161,7 +164,7 @@ impl Drive {
 /// Returns the name at `at`, for a new top-level folder.
 fn exact_name(at: &DrivePath) -> Result<String> {
     let name = at.shown();
-    Fs::check_drive_name(&name)?;
+    check_top_name(&name)?;
     if name.trim() == name {
         return Ok(name);
     }
@@ -169,14 +172,12 @@ fn exact_name(at: &DrivePath) -> Result<String> {
     Err(FsError::BadPath { path: name, why: "a top-level folder's name cannot begin or end with a space".to_owned() })
 }
 
-impl Fs {
-    /// Checks that a drive may create the top-level folder `name`.
-    ///
-    /// # Errors
-    /// Fails for the trash of a file manager, whose files would stay current for ever. Without it, the file manager
-    /// deletes them.
-    pub fn check_drive_name(name: &str) -> Result<()> {
-        let is_of_user = name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok());
-        if is_of_user || name == ".Trash" || name == ".Trashes" { Err(FsError::DesktopTrash) } else { Ok(()) }
-    }
+/// Checks that a drive may create the top-level folder `name`.
+///
+/// # Errors
+/// Fails for the trash of a file manager, whose files would stay current for ever. Without it, the file manager deletes
+/// them.
+pub fn check_top_name(name: &str) -> Result<()> {
+    let is_of_user = name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok());
+    if is_of_user || name == ".Trash" || name == ".Trashes" { Err(FsError::DesktopTrash) } else { Ok(()) }
 }

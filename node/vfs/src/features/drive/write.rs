@@ -82,9 +82,9 @@ impl Drive {
     pub(super) async fn begin<'a>(&self, at: &'a DrivePath) -> Result<(Transaction, &'a [String])> {
         let (name, path) = at.changeable()?;
         loop {
-            match self.fs.begin_write(name, Author::Mount).await {
+            match self.features.writer().begin_write(name, Author::Mount).await {
                 // A program that writes faster than the network has to wait.
-                Err(FsError::Busy) => self.fs.volume(name).publish_due().await?,
+                Err(FsError::Busy) => self.features.writer().volume(name).publish_due().await?,
                 begun => return Ok((begun?, path)),
             };
         }
@@ -131,7 +131,7 @@ impl Drive {
     /// Returns how long writes to an open file may stay unsaved if no program asks for a save. The limit exists because
     /// [staged](Self::stage) chunks last only for the grace period.
     pub fn write_back_period(&self) -> Duration {
-        MAX_WRITE_BACK.min(self.fs.deps.grace_period / 4)
+        MAX_WRITE_BACK.min(self.features.deps.grace_period / 4)
     }
 
     fn token_of(&self, transaction: &Transaction, at: &DrivePath, file: &StagedFile) -> Result<FileToken> {
@@ -151,7 +151,7 @@ impl Drive {
 
     /// Returns a place beside `at` that is free, or has `root` from an earlier attempt to save the draft.
     async fn place_for_copy(&self, at: &DrivePath, draft: &FileDraft, root: Cid) -> Result<DrivePath> {
-        let machine = self.fs.machine_name(&self.fs.local());
+        let machine = self.features.names().machine_name(&self.features.names().local());
         let mut seconds = draft.modified.0.clamp(0, u32::MAX.into()).cast_unsigned();
         loop {
             let mut copy = at.clone();
@@ -194,7 +194,7 @@ impl Drive {
         };
         let entry = DriveEntry { status, content: Some(self.token_of(&transaction, at, &file)?), target: None };
         // In a two-way name, the merge makes the conflict copy.
-        let is_two_way = transaction.previous().is_some_and(|head| self.fs.is_in_two_way(head));
+        let is_two_way = transaction.previous().is_some_and(|head| self.features.writer().is_in_two_way(head));
         if let Some(old) = &old
             && !is_two_way
             && !draft.has_same_content()

@@ -6,10 +6,13 @@ use futures::{StreamExt as _, stream};
 use p2p_node_util::{boxed, plain_text::composed, wording::first_few};
 use p2p_protocol::{PeerId, catalogue::Publication};
 
-use super::{EntryMark, ErasedPaths, SaltedHash, scope::ErasureScope};
+use super::{Erasing, scope::ErasureScope};
 use crate::{
     Result,
-    history::{CONCURRENT_VERSIONS, Past},
+    history::{
+        CONCURRENT_VERSIONS,
+        erased_paths::{EntryMark, ErasedPaths, SaltedHash},
+    },
     names::notices::FsNotice,
     trees::{TreePath, join_path},
 };
@@ -54,7 +57,7 @@ impl BackupErasure {
     }
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Tells the user that `backup` has the erased content at these other `paths`. Such a path may be a former name
     /// that no version has any more, but also a deliberate copy, so it is not erased. Those that a version has are
     /// omitted, because the command has named them.
@@ -76,7 +79,7 @@ impl Past<'_> {
         if !unknown.is_empty() {
             let listed = first_few(&unknown, MAX_NAMED);
             let places = format!("in the backup {backup} under another name, until you erase that too: {listed}");
-            self.fs.give_notice(FsNotice::NotErased { name, places }).await?;
+            self.names().give_notice(FsNotice::NotErased { name, places }).await?;
         }
         Ok(())
     }
@@ -87,12 +90,12 @@ impl Past<'_> {
         version: &Publication,
         path: &[String],
     ) -> Result<bool> {
-        let view = self.fs.view_of(version)?;
+        let view = self.names().view_of(version)?;
         let Some(file) = view.lookup(path).await? else { return Ok(false) };
         if !erasure.has_content(EntryMark::Size(file.content.size)) {
             return Ok(false);
         }
-        let marks = self.fs.nodes(view.tree()).marks_of(file.link.cid, file.content.size).await?;
+        let marks = self.trees().nodes(view.tree()).marks_of(file.link.cid, file.content.size).await?;
         Ok(marks.into_iter().all(|mark| erasure.has_content(mark)))
     }
 }

@@ -10,19 +10,21 @@ use p2p_protocol::{
 };
 
 use super::{
-    ContentSurvey, EntryMark, ErasedPaths, LinkErasure, SaltedHash,
+    ContentSurvey, Erasing, LinkErasure,
     find::{PathFinder, TaintedVersion},
     job::Agreement,
-    request::{ErasureRequest, PathErasure, RequestedFolder, encode},
     scope::CoveredVersion,
 };
 use crate::{
     Result,
     error::FsError,
-    history::Past,
+    history::{
+        erased_paths::{EntryMark, ErasedPaths, SaltedHash},
+        erasure_requests::{ErasureRequest, PathErasure, RequestedFolder, encode},
+    },
     names::anchor::origins,
-    trees::{TreeEdit, TreePath, join_path},
-    writer::commit::{CommandOrigin, CopyWait, Receipt},
+    trees::{CopyWait, TreeEdit, TreePath, join_path},
+    writer::commit::{CommandOrigin, Receipt},
 };
 
 /// A note is safe once a second machine has it. The erasure itself waits for the machines that are offline.
@@ -88,7 +90,7 @@ fn has_line(folder: &RequestedFolder, line: &Timeline) -> bool {
         && line.versions().iter().flat_map(origins).any(|origin| folder.origins.contains(&origin))
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Works out what erasing `target` means, and changes nothing.
     ///
     /// # Errors
@@ -99,7 +101,7 @@ impl Past<'_> {
         let (EraseTarget::Path(reference) | EraseTarget::Requested { reference, .. }) = target;
         let (line, path) = self.find_to_erase(reference).await?;
         let name = line.current().name.clone().ok_or_else(|| FsError::Unnamed(reference.to_owned()))?;
-        let mut open = self.open_erasures();
+        let mut open = self.history().open_erasures();
         open.retain(|erasure| has_line(&erasure.request.folder, &line));
         if let EraseTarget::Requested { only, .. } = target {
             open.retain(|erasure| only.is_empty() || only.contains(&erasure.listing.label));
@@ -110,7 +112,7 @@ impl Past<'_> {
             _ => open.retain(|erasure| erasure.request.paths.is_named(&path)),
         }
         let mut unconfirmed = open.clone();
-        unconfirmed.retain(|erasure| !erasure.reports.get(&self.fs.local()).is_some_and(|own| own.is_confirmed()));
+        unconfirmed.retain(|erasure| !erasure.reports.get(&self.names().local()).is_some_and(|own| own.is_confirmed()));
 
         // Confirming must not erase a later file at the same path.
         match target {
@@ -158,38 +160,38 @@ impl Past<'_> {
 
     /// Returns the timeline and the path that a reference names. The folder may be in the trash.
     async fn find_to_erase(&self, reference: &str) -> Result<(Timeline, TreePath)> {
-        self.fs.refresh(&[reference.to_owned()]).await;
+        self.names().refresh(&[reference.to_owned()]).await;
         // A quorum read does not fetch snapshots and notes.
-        self.fs.deps.catalogue.caught_up().await;
-        let (version, path) = match self.find_past(reference).await {
+        self.deps.catalogue.caught_up().await;
+        let (version, path) = match self.history().find_past(reference).await {
             Ok((version, path, _)) => (version, path),
             Err(FsError::Read(ReadError::FreshRoot(cid))) => return Err(FsError::Unnamed(cid)),
             Err(why) => {
                 let mut parts = reference.split('/').filter(|part| !part.is_empty()).map(str::to_owned);
-                let shared = self.fs.writable(&self.fs.published_form(&parts.next().unwrap_or_default()));
+                let shared = self.names().writable(&self.names().published_form(&parts.next().unwrap_or_default()));
                 match shared.timelines().iter().find(|line| line.is_in_trash()) {
                     Some(trashed) if why.is_unused_name() => (trashed.current().clone(), parts.collect()),
                     _ => return Err(why),
                 }
             }
         };
-        if !self.fs.may_change(&version) {
-            self.fs.check_claim(&version, None)?;
+        if !self.names().may_change(&version) {
+            self.names().check_claim(&version, None)?;
         }
         let name = version.name.clone().ok_or_else(|| FsError::Unnamed(reference.to_owned()))?;
-        let volume = self.fs.volume(&name);
+        let volume = self.writer().volume(&name);
         volume.publish_earlier_writes(&mut *volume.publisher.lock().await).await?;
-        self.fs.prepare_two_way(&version).await;
-        let line = self.fs.writable(&name).timeline_of(&version).cloned();
+        self.writer().prepare_two_way(&version).await;
+        let line = self.names().writable(&name).timeline_of(&version).cloned();
         Ok((line.ok_or(FsError::Changed(name))?, path))
     }
 
     /// Returns an unpublished erasure of `paths` that covers every version of `line`.
     async fn draft_erasure(&self, line: &Timeline, paths: ErasedPaths) -> PathErasure {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let mut former = Vec::new();
-        for old in self.fs.trashed().await.iter().filter(|old| *old != line) {
-            let is_renamed = self.fs.last_of_renames(old).await.is_some_and(|last| last == *line);
+        for old in self.names().trashed().await.iter().filter(|old| *old != line) {
+            let is_renamed = self.names().last_of_renames(old).await.is_some_and(|last| last == *line);
             if is_renamed || old.current().name == line.current().name {
                 former.push(RequestedFolder::of(old));
             }
@@ -198,8 +200,8 @@ impl Past<'_> {
         for version in line.versions() {
             known.entry(version.publisher.to_string()).or_insert(version.version);
         }
-        let mut members = BTreeSet::from([self.fs.local()]);
-        if self.fs.shares_names() {
+        let mut members = BTreeSet::from([self.names().local()]);
+        if self.names().shares_names() {
             members.extend(self.listed_machines().into_iter().filter(|machine| !catalogue.has_departed(machine)));
         }
         let request = ErasureRequest {
@@ -207,7 +209,7 @@ impl Past<'_> {
             contents: BTreeSet::new(),
             folder: RequestedFolder::of(line),
             former,
-            deleter: self.fs.local().to_string(),
+            deleter: self.names().local().to_string(),
             known,
             members: members.iter().map(PeerId::to_string).collect(),
         };
@@ -216,9 +218,9 @@ impl Past<'_> {
     }
 
     fn listed_machines(&self) -> BTreeSet<PeerId> {
-        let mut machines = BTreeSet::from_iter(self.fs.deps.catalogue_sync.members());
-        machines.extend(self.fs.deps.locate.connected());
-        machines.extend(self.fs.deps.catalogue.member_list().current().entries().map(|(machine, _)| *machine));
+        let mut machines = BTreeSet::from_iter(self.deps.catalogue_sync.members());
+        machines.extend(self.deps.locate.connected());
+        machines.extend(self.deps.catalogue.member_list().current().entries().map(|(machine, _)| *machine));
         machines
     }
 
@@ -227,10 +229,12 @@ impl Past<'_> {
         let scope = self.scope_of(erasure).await;
         let mut covered = self.published_in(&scope);
         for name in scope.names() {
-            covered.extend(self.held(Some(name))?.into_iter().filter_map(|held| scope.cover(name, held.publication)));
+            covered.extend(
+                self.history().held(Some(name))?.into_iter().filter_map(|held| scope.cover(name, held.publication)),
+            );
         }
-        let tainted = PathFinder::of(&erasure.request).search(self.fs, covered).await;
-        tainted.failure.filter(|why| !self.fs.is_lost(why)).map_or(Ok(tainted.found), Err)
+        let tainted = PathFinder::of(&erasure.request).search(self.features, covered).await;
+        tainted.failure.filter(|why| !self.trees().is_lost(why)).map_or(Ok(tainted.found), Err)
     }
 
     /// Returns references to the entries that have an erased path in a [mixed](CoveredVersion::is_mixed) publication,
@@ -241,8 +245,8 @@ impl Past<'_> {
         let unfiltered = mixed.into_iter().map(|version| CoveredVersion { is_mixed: false, ..version }).collect();
         let finder = PathFinder::of(&erasure.request);
         let mut spared = Vec::new();
-        for version in finder.search(self.fs, unfiltered).await.found {
-            let folder = format!("{}/{}", self.fs.machine_in_reference(&version.kept.publisher), version.name);
+        for version in finder.search(self.features, unfiltered).await.found {
+            let folder = format!("{}/{}", self.names().machine_in_reference(&version.kept.publisher), version.name);
             let others = version.entries.iter().filter(|entry| !finder.has_content_of(entry));
             spared.extend(others.map(|entry| join_path(&folder, &entry.path)));
         }
@@ -283,7 +287,7 @@ impl Past<'_> {
             let is_synced = version.kept.writer_kind() == Some(WriterKind::Sync);
             if is_head && (is_synced || version.kept == *line.current()) {
                 for entry in &version.entries {
-                    self.fs.check_removal(&version.kept, &entry.path).await?;
+                    self.names().check_removal(&version.kept, &entry.path).await?;
                 }
             }
         }
@@ -296,7 +300,7 @@ impl Past<'_> {
         paths.dedup();
         let is_version = |(of, _): &(&TaintedVersion, _)| !of.kept.lineage.trash;
         let numbers = BTreeSet::from_iter(entries().filter(is_version).map(|(_, entry)| entry.number));
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         Ok(ErasePlan {
             name,
             paths: paths.into_iter().map(|(_, path)| path).collect(),
@@ -318,7 +322,7 @@ impl Past<'_> {
     async fn contents_of(&self, paths: &ErasedPaths, tainted: &[TaintedVersion]) -> Result<BTreeSet<SaltedHash>> {
         let mut contents = BTreeSet::new();
         for version in tainted {
-            let view = self.fs.view_of(&version.kept)?;
+            let view = self.names().view_of(&version.kept)?;
             for entry in &version.entries {
                 let hash = paths.of_mark(EntryMark::Root(entry.link.cid));
                 if !contents.contains(&hash) && view.has_content(&entry.place).await.unwrap_or(true) {
@@ -342,10 +346,10 @@ impl Past<'_> {
         }
         let mut last = listings[0].clone();
         for listing in &listings {
-            self.review_erasures();
+            self.history().review_erasures();
             last = self.advance(listing, Agreement::Given).await?.unwrap_or(last);
         }
-        let receipt = self.fs.confirm(Receipt::of(last), ONE_OTHER_MACHINE).await;
+        let receipt = self.writer().confirm(Receipt::of(last), ONE_OTHER_MACHINE).await;
         Ok((listings.into_iter().map(|listing| listing.label).collect(), receipt))
     }
 
@@ -359,9 +363,9 @@ impl Past<'_> {
             request.deleter = deletion.publisher.to_string();
         }
         let id = format!("{:016x}", rand::random::<u64>());
-        let listing = self.fs.deps.catalogue.request_erasure(plan.line.current(), &id, &encode(&request)).await?;
+        let listing = self.deps.catalogue.request_erasure(plan.line.current(), &id, &encode(&request)).await?;
         // The other machines must learn of the request before they see the revisions.
-        self.fs.confirm(Receipt::of(listing.clone()), ONE_OTHER_MACHINE).await;
+        self.writer().confirm(Receipt::of(listing.clone()), ONE_OTHER_MACHINE).await;
         Ok(listing)
     }
 
@@ -370,20 +374,20 @@ impl Past<'_> {
         let mut named = ErasedPaths::new();
         named.insert(&plan.path, ErasedPaths::ALWAYS, &[]);
         let finder = PathFinder::new(&named);
-        let search = |head: &Publication| finder.search_one(self.fs, CoveredVersion::whole(&plan.name, head));
-        let head = self.fs.follow(plan.line.current())?;
+        let search = |head: &Publication| finder.search_one(self.features, CoveredVersion::whole(&plan.name, head));
+        let head = self.names().follow(plan.line.current())?;
         let entries = search(&head).await?.entries;
         if entries.is_empty() {
             return Ok(head);
         }
         let removals = entries.into_iter().map(|entry| TreeEdit::Remove { path: entry.path }).collect();
         let origin = CommandOrigin { device: None, is_restore: false };
-        let tree = self.fs.open_version(head)?;
-        let receipt = self.fs.volume(&plan.name).edit(tree, vec![removals], CopyWait::default(), origin).await?;
+        let tree = self.names().open_version(head)?;
+        let receipt = self.writer().volume(&plan.name).edit(tree, vec![removals], CopyWait::default(), origin).await?;
         receipt.placed.iter().find_map(|placed| placed.clone().err()).map_or(Ok(()), Err)?;
         if !search(&receipt.publication).await?.entries.is_empty() {
             return Err(FsError::Changed(plan.name.clone()));
         }
-        Ok(self.fs.confirm(receipt, CopyWait::default()).await.publication)
+        Ok(self.writer().confirm(receipt, CopyWait::default()).await.publication)
     }
 }

@@ -22,12 +22,18 @@ use p2p_protocol::{
     dag::{ChildLink, DagNode, decode},
 };
 
-use super::{EntryMark, ErasedPaths, SaltedHash, request::ErasureRequest, scope::CoveredVersion};
+use super::scope::CoveredVersion;
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    features::replica_count::list_versions,
-    history::{CONCURRENT_VERSIONS, rules::batches::BatchName},
+    features::Features,
+    history::{
+        CONCURRENT_VERSIONS,
+        erased_paths::{EntryMark, ErasedPaths, SaltedHash},
+        erasure_requests::ErasureRequest,
+        rules::batches::BatchName,
+    },
+    names::listed_chunks::list_versions,
     trees::{DraftNodes, TreePath},
 };
 
@@ -90,8 +96,9 @@ impl PathFinder {
         self.contents.contains(&self.paths.of_mark(EntryMark::Root(entry.link.cid)))
     }
 
-    pub(super) async fn search(&self, fs: &Fs, versions: Vec<CoveredVersion>) -> TaintedVersions {
-        let mut searches = Vec::from_iter(versions.into_iter().map(|version| self.search_one(fs, version))).into_iter();
+    pub(super) async fn search(&self, features: &Features, versions: Vec<CoveredVersion>) -> TaintedVersions {
+        let mut searches =
+            Vec::from_iter(versions.into_iter().map(|version| self.search_one(features, version))).into_iter();
         // The first search runs alone, because it reads the nodes that the others share.
         let first = stream::iter(searches.next()).buffered(1);
         let mut results = first.chain(stream::iter(searches).buffered(CONCURRENT_VERSIONS));
@@ -106,15 +113,15 @@ impl PathFinder {
         tainted
     }
 
-    pub(super) async fn search_one(&self, fs: &Fs, version: CoveredVersion) -> Result<TaintedVersion> {
+    pub(super) async fn search_one(&self, features: &Features, version: CoveredVersion) -> Result<TaintedVersion> {
         let CoveredVersion { name, kept, last, is_mixed } = version;
         let mut tainted = TaintedVersion { name, kept, entries: Vec::new() };
         let number = tainted.kept.lineage.snapshot_of.unwrap_or(tainted.kept.version);
         if !tainted.is_trash() && number > last {
             return Ok(tainted);
         }
-        let tree = fs.open_version(tainted.kept.clone())?;
-        let nodes = fs.nodes(&tree);
+        let tree = features.names().open_version(tainted.kept.clone())?;
+        let nodes = features.trees().nodes(&tree);
         if tainted.is_trash() {
             for (batch, link) in nodes.entries(tree.root()).await?.unwrap_or_default() {
                 if let Some(parsed) = BatchName::parse(&batch)
@@ -195,9 +202,14 @@ impl PathFinder {
 
     /// Returns whether one of the `versions` has a chunk with one of these hashes, or cannot be listed. This needs no
     /// key.
-    pub(super) async fn may_have(&self, fs: &Fs, versions: &[Publication], roots: &BTreeSet<SaltedHash>) -> bool {
+    pub(super) async fn may_have(
+        &self,
+        features: &Features,
+        versions: &[Publication],
+        roots: &BTreeSet<SaltedHash>,
+    ) -> bool {
         let is_found = AtomicBool::new(false);
-        let job_for = |of: &Publication| fs.deps.fetch.begin(of.root, vec![of.publisher], of.replicas);
+        let job_for = |of: &Publication| features.deps.fetch.begin(of.root, vec![of.publisher], of.replicas);
         let visit = |_, chunks: Vec<ChunkRef>| {
             let is_wanted = |chunk: &ChunkRef| roots.contains(&self.paths.of_mark(EntryMark::Root(chunk.cid)));
             is_found.fetch_or(chunks.iter().any(is_wanted), Ordering::Relaxed);

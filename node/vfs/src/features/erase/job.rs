@@ -20,20 +20,24 @@ use p2p_protocol::{
     catalogue::{Publication, Timeline},
 };
 use tokio::{
-    sync::{Notify, broadcast, watch},
+    sync::{broadcast, watch},
     time::timeout,
 };
 
 use super::{
-    BackupErasure, EntryMark, ErasureWait, LinkErasure, SaltedHash,
+    BackupErasure, Erasing, LinkErasure,
     find::{PathFinder, TaintedVersion, TaintedVersions},
-    request::{ErasureReport, MAX_REVIVED, PathErasure, encode},
     scope::{CoveredVersion, ErasureScope},
     trace::entries_below,
 };
 use crate::{
-    Fs, Result,
-    history::{Past, overwrite::ErasureProgress},
+    Result,
+    features::Features,
+    history::{
+        erased_paths::{EntryMark, SaltedHash},
+        erasure_requests::{ErasureReport, ErasureWait, MAX_REVIVED, PathErasure, encode},
+        overwrite::OverwriteProgress,
+    },
     names::{anchor::origins, notices::FsNotice},
     trees::composed_path,
 };
@@ -60,36 +64,40 @@ pub(crate) struct ErasureJobs {
     for_backups: Mutex<BTreeMap<String, Arc<BackupErasure>>>,
     backups: OnceLock<Box<BackupLookup>>,
     links: OnceLock<Box<LinkRevoker>>,
-    news: Notify,
 }
 
 struct ErasureWorker {
-    fs: Fs,
+    features: Features,
     /// What may let an erasure advance. `None` while no erasure is open, so that writes cost nothing.
-    changes: Option<(broadcast::Receiver<LiveChange>, watch::Receiver<ErasureProgress>)>,
+    changes: Option<(broadcast::Receiver<LiveChange>, watch::Receiver<OverwriteProgress>)>,
 }
 
 impl Worker for ErasureWorker {
     async fn round(&mut self) -> RoundOutcome {
-        let past = self.fs.past();
+        let history = self.features.history();
         self.changes = None;
         let mut worst = WorstSetback::default();
-        if !past.open_erasures().is_empty() {
+        if !history.open_erasures().is_empty() {
             tokio::time::sleep(SETTLING_TIME).await;
-            self.fs.deps.inspect.wait_for_catalogue().await;
-            self.changes = Some((self.fs.deps.catalogue.subscribe_live(), self.fs.erasures()));
-            for erasure in past.open_erasures() {
-                worst
-                    .note(past.advance(&erasure.listing, Agreement::Awaited).await.map_err(|why| self.fs.setback(why)));
+            self.features.deps.inspect.wait_for_catalogue().await;
+            self.changes = Some((self.features.deps.catalogue.subscribe_live(), self.features.history().overwrites()));
+            for erasure in history.open_erasures() {
+                worst.note(
+                    self.features
+                        .erasing()
+                        .advance(&erasure.listing, Agreement::Awaited)
+                        .await
+                        .map_err(|why| self.features.names().setback(why)),
+                );
             }
         }
         worst.into_result()?;
-        let pause = POLL_INTERVAL.min(Duration::from_secs(past.check_interval()));
+        let pause = POLL_INTERVAL.min(Duration::from_secs(history.check_interval()));
         Ok(if self.changes.is_some() { NextRound::After(pause) } else { NextRound::WhenWoken })
     }
 
     async fn woken(&mut self) {
-        let news = self.fs.shared.erasure_jobs.news.notified();
+        let news = self.features.history().erasure_news();
         let Some((versions, overwritten)) = &mut self.changes else { return news.await };
         tokio::select! {
             () = news => {}
@@ -110,37 +118,32 @@ pub(super) enum Agreement {
 #[derive(derive_more::Deref)]
 struct ErasureStep<'a> {
     #[deref]
-    past: Past<'a>,
+    erasing: Erasing<'a>,
     erasure: PathErasure,
     scope: ErasureScope,
     finder: &'a PathFinder,
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     pub(crate) fn start_erasures(&self) {
-        let plan = WorkerPlan { subject: None, ..self.fs.worker_plan("erasures", "") };
-        self.fs.deps.tasks.drive(plan, ErasureWorker { fs: self.fs.clone(), changes: None });
-    }
-
-    /// Has the open erasures looked at again, because something that they wait for may have changed.
-    pub fn review_erasures(&self) {
-        self.fs.shared.erasure_jobs.news.notify_one();
+        let plan = WorkerPlan { subject: None, ..self.names().worker_plan("erasures", "") };
+        self.deps.tasks.drive(plan, ErasureWorker { features: self.features.clone(), changes: None });
     }
 
     /// Registers the function that says what this machine's backups still have to do. Later calls are ignored.
     pub fn find_backups_with(&self, lookup: impl Fn(&BackupErasure) -> Vec<ErasureWait> + Send + Sync + 'static) {
-        let _earlier = self.fs.shared.erasure_jobs.backups.set(Box::new(lookup));
+        let _earlier = self.shared.erasure_jobs.backups.set(Box::new(lookup));
     }
 
     /// Registers the function that revokes share links, and returns whether that is saved. Later calls are ignored.
     pub fn revoke_links_with(&self, revoke: impl Fn(LinkErasure) -> BoxFuture<'static, bool> + Send + Sync + 'static) {
-        let _earlier = self.fs.shared.erasure_jobs.links.set(Box::new(revoke));
-        self.review_erasures();
+        let _earlier = self.shared.erasure_jobs.links.set(Box::new(revoke));
+        self.history().review_erasures();
     }
 
     /// Returns the open erasures that this machine has agreed to.
     pub fn erasures_for_backups(&self) -> Vec<Arc<BackupErasure>> {
-        lock(&self.fs.shared.erasure_jobs.for_backups).values().cloned().collect()
+        lock(&self.shared.erasure_jobs.for_backups).values().cloned().collect()
     }
 
     /// Advances the open erasures now, and returns once their reports are up to date.
@@ -149,7 +152,7 @@ impl Past<'_> {
     /// Fails if a version cannot be revised, or the store fails.
     #[boxed]
     pub async fn advance_path_erasures(&self) -> Result<()> {
-        for erasure in self.open_erasures() {
+        for erasure in self.history().open_erasures() {
             self.advance(&erasure.listing, Agreement::Awaited).await?;
         }
         Ok(())
@@ -158,13 +161,13 @@ impl Past<'_> {
     /// Does what can be done now for the erasure that `listing` lists. Returns this machine's report if it has changed.
     #[boxed]
     pub(super) async fn advance(&self, listing: &Publication, agreement: Agreement) -> Result<Option<Publication>> {
-        let jobs = &self.fs.shared.erasure_jobs;
+        let jobs = &self.shared.erasure_jobs;
         let mut finders = jobs.finders.lock().await;
-        let Some(erasure) = self.read_erasure(listing) else { return Ok(None) };
+        let Some(erasure) = self.history().read_erasure(listing) else { return Ok(None) };
         let finder = finders.entry(listing.label.clone()).or_insert_with(|| PathFinder::of(&erasure.request));
         let scope = self.scope_of(&erasure).await;
-        let published = ErasureStep { past: *self, erasure, scope, finder }.run(agreement).await;
-        if self.read_erasure(listing).is_none() {
+        let published = ErasureStep { erasing: *self, erasure, scope, finder }.run(agreement).await;
+        if self.history().read_erasure(listing).is_none() {
             finders.remove(&listing.label);
             lock(&jobs.for_backups).remove(&listing.label);
         }
@@ -178,8 +181,8 @@ impl ErasureStep<'_> {
     }
 
     async fn run(&mut self, agreement: Agreement) -> Result<Option<Publication>> {
-        let is_agreed = agreement == Agreement::Given || self.erasure.listing.publisher == self.fs.local();
-        let mut report = match self.erasure.reports.get(&self.fs.local()) {
+        let is_agreed = agreement == Agreement::Given || self.erasure.listing.publisher == self.names().local();
+        let mut report = match self.erasure.reports.get(&self.names().local()) {
             Some(report) => report.clone(),
             None => match self.first_report(is_agreed).await? {
                 Some(report) => report,
@@ -187,10 +190,10 @@ impl ErasureStep<'_> {
             },
         };
         // The running time goes back if the store's index is rebuilt.
-        report.since = report.since.min(self.fs.now());
+        report.since = report.since.min(self.names().now());
         if !report.is_confirmed() && (is_agreed || self.is_overdue(&report).await) {
             report.waits = [ErasureWait::OwnVersions].into();
-            self.fs.dismiss_erasure(self.erasure.id()).await?;
+            self.names().dismiss_erasure(self.erasure.id()).await?;
         }
         let first = self.publish(&report).await?;
         if !report.is_confirmed() {
@@ -201,7 +204,7 @@ impl ErasureStep<'_> {
         self.find_waits(&mut report).await?;
         let last = self.publish(&report).await?;
         outcome?;
-        if self.waits_of(&self.erasure).is_empty() {
+        if self.history().waits_of(&self.erasure).is_empty() {
             self.tell_of_exceptions().await?;
             return self.publish(&ErasureReport { is_closed: true, ..report }).await;
         }
@@ -212,7 +215,7 @@ impl ErasureStep<'_> {
     /// versions that this machine writes until then still have the path.
     async fn first_report(&mut self, is_agreed: bool) -> Result<Option<ErasureReport>> {
         let name = self.erasure.request.folder.name.clone();
-        let volume = self.fs.volume(&name);
+        let volume = self.writer().volume(&name);
         let mut publisher = volume.publisher.lock().await;
         let _reported_by_the_journal = volume.publish_earlier_writes(&mut publisher).await;
         self.scope = self.scope_of(&self.erasure).await;
@@ -221,12 +224,12 @@ impl ErasureStep<'_> {
             return Ok(None);
         }
         if !is_agreed {
-            let machine = self.fs.machine_name(&self.erasure.listing.publisher);
-            self.fs.give_notice(FsNotice::Erasing { name, machine, id: self.erasure.id().to_owned() }).await?;
+            let machine = self.names().machine_name(&self.erasure.listing.publisher);
+            self.names().give_notice(FsNotice::Erasing { name, machine, id: self.erasure.id().to_owned() }).await?;
         }
         Ok(Some(ErasureReport {
-            last: self.scope.0[0].last_of(Some(&self.fs.local())),
-            since: self.fs.now(),
+            last: self.scope.0[0].last_of(Some(&self.names().local())),
+            since: self.names().now(),
             waits: [ErasureWait::Confirmation].into(),
             revived: BTreeSet::new(),
             overwrite: 0,
@@ -236,19 +239,19 @@ impl ErasureStep<'_> {
 
     /// Returns whether the trash period is over, and this machine would have heard of a lock-out during it.
     async fn is_overdue(&self, report: &ErasureReport) -> bool {
-        let due = report.since.saturating_add(self.fs.deps.trash_period.as_secs());
-        due <= self.fs.now() && self.fs.informed_until(&self.erasure.request.folder.name, due).await.is_ok()
+        let due = report.since.saturating_add(self.deps.trash_period.as_secs());
+        due <= self.names().now() && self.names().informed_until(&self.erasure.request.folder.name, due).await.is_ok()
     }
 
     async fn publish(&mut self, report: &ErasureReport) -> Result<Option<Publication>> {
-        if self.erasure.reports.insert(self.fs.local(), report.clone()).as_ref() == Some(report) {
+        if self.erasure.reports.insert(self.names().local(), report.clone()).as_ref() == Some(report) {
             return Ok(None);
         }
-        Ok(Some(self.fs.deps.catalogue.report_erasure(&self.erasure.listing, &encode(report)).await?))
+        Ok(Some(self.deps.catalogue.report_erasure(&self.erasure.listing, &encode(report)).await?))
     }
 
     async fn search_published(&self) -> TaintedVersions {
-        self.finder.search(self.fs, self.published_in(&self.scope)).await
+        self.finder.search(self.features, self.published_in(&self.scope)).await
     }
 
     /// Searches the publications that `list` returns for each covered name.
@@ -257,17 +260,20 @@ impl ErasureStep<'_> {
         for name in self.scope.names() {
             covered.extend(list(name)?.into_iter().filter_map(|kept| self.scope.cover(name, kept)));
         }
-        Ok(self.finder.search(self.fs, covered).await)
+        Ok(self.finder.search(self.features, covered).await)
     }
 
     async fn search_held(&self) -> Result<TaintedVersions> {
-        self.search_local(|name| Ok(self.held(Some(name))?.into_iter().map(|held| held.publication).collect())).await
+        self.search_local(|name| {
+            Ok(self.history().held(Some(name))?.into_iter().map(|held| held.publication).collect())
+        })
+        .await
     }
 
     async fn keep_restorable(&self) -> Result<()> {
         let Some(line) = self.line() else { return Ok(()) };
         let mut tainted = self.search_published().await.found;
-        tainted.extend(self.search_local(|name| self.revised_originals(name)).await?.found);
+        tainted.extend(self.search_local(|name| self.history().revised_originals(name)).await?.found);
         self.keep_until_agreed(&self.erasure, line, &tainted).await
     }
 
@@ -279,7 +285,7 @@ impl ErasureStep<'_> {
         let is_erased = |notice: &FsNotice, path: &[String]| !is_later(notice) && !paths.spans_along(path).is_empty();
         let mut has_any = false;
         for folder in &self.scope.0 {
-            has_any |= self.fs.dismiss_about_paths(&folder.name, is_erased).await?;
+            has_any |= self.names().dismiss_about_paths(&folder.name, is_erased).await?;
         }
         Ok(has_any)
     }
@@ -295,8 +301,8 @@ impl ErasureStep<'_> {
         if let Some(line) = self.line().filter(|line| line.is_active()) {
             self.act_for_departed(line, &tainted).await?;
         }
-        for version in self.search_local(|name| self.revised_originals(name)).await?.found {
-            self.unlist_dropped(&version.name, &version.kept).await?;
+        for version in self.search_local(|name| self.history().revised_originals(name)).await?.found {
+            self.history().unlist_dropped(&version.name, &version.kept).await?;
             report.overwrite = 0;
         }
         if self.dismiss_notices(report.since).await? {
@@ -315,9 +321,9 @@ impl ErasureStep<'_> {
         let mut revived = HashSet::new();
         let Some(line) = self.line() else { return Ok(revived) };
         let request = &self.erasure.request;
-        let known = request.known.get(&self.fs.local().to_string()).copied().unwrap_or(0);
+        let known = request.known.get(&self.names().local().to_string()).copied().unwrap_or(0);
         let is_concurrent = |own: &&Publication| own.is_content() && own.version > known && !request.precedes(own);
-        let concurrent = Vec::from_iter(line.by(self.fs.local()).filter(is_concurrent));
+        let concurrent = Vec::from_iter(line.by(self.names().local()).filter(is_concurrent));
         if concurrent.is_empty() {
             return Ok(revived);
         }
@@ -329,13 +335,13 @@ impl ErasureStep<'_> {
                 tainted.iter().find(|version| version.kept == *own).map_or(&[][..], |version| &version.entries);
             is_edited |= erased.iter().any(|entry| is_new(entry.link.cid));
             let mut arrivals = match self.arrivals_in(line, own).await {
-                Err(why) if self.fs.is_lost(&why) => continue,
+                Err(why) if self.trees().is_lost(&why) => continue,
                 arrivals => arrivals?,
             };
             arrivals.retain(|(path, _)| erased.iter().all(|entry| !path.starts_with(&entry.path)));
             for (path, root) in arrivals {
                 // Empty entries are all alike, so they do not show a move.
-                let was_inside = inside.contains(&root) && self.fs.view_of(own)?.has_content(&path).await?;
+                let was_inside = inside.contains(&root) && self.names().view_of(own)?.has_content(&path).await?;
                 if was_inside || !is_new(root) {
                     revived.insert(root);
                 }
@@ -346,22 +352,23 @@ impl ErasureStep<'_> {
         }
         for head in line.heads() {
             let whole = CoveredVersion::whole(&request.folder.name, head);
-            revived.extend(self.finder.search_one(self.fs, whole).await?.entries.iter().map(|entry| entry.link.cid));
+            revived
+                .extend(self.finder.search_one(self.features, whole).await?.entries.iter().map(|entry| entry.link.cid));
         }
         Ok(revived)
     }
 
     /// Returns the roots of the entries inside the erased subfolders. The request has only those of the subfolders.
     async fn roots_inside(&self, tainted: &[TaintedVersion]) -> Result<HashSet<Cid>> {
-        let originals = self.search_local(|name| self.revised_originals(name)).await?.found;
+        let originals = self.search_local(|name| self.history().revised_originals(name)).await?.found;
         let mut roots = HashSet::new();
         for version in tainted.iter().chain(&originals) {
-            let nodes = self.fs.nodes(&self.fs.open_version(version.kept.clone())?);
+            let nodes = self.trees().nodes(&self.names().open_version(version.kept.clone())?);
             for entry in &version.entries {
                 let below = entries_below(&nodes, (Vec::new(), entry.link), |link| roots.contains(&link.cid)).await;
                 match below {
                     Ok(below) => roots.extend(below.into_iter().skip(1).map(|(_, link)| link.cid)),
-                    Err(why) if self.fs.is_lost(&why) => {}
+                    Err(why) if self.trees().is_lost(&why) => {}
                     Err(why) => return Err(why),
                 }
             }
@@ -371,20 +378,20 @@ impl ErasureStep<'_> {
 
     /// Sets what `report` still waits for.
     async fn find_waits(&self, report: &mut ErasureReport) -> Result<()> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let request = &self.erasure.request;
         let mut waits = BTreeSet::new();
         let published = self.search_published().await;
         let held = self.search_held().await?;
         waits.extend(published.found.iter().map(|version| match version.kept.publisher {
-            machine if machine == self.fs.local() => ErasureWait::OwnVersions,
+            machine if machine == self.names().local() => ErasureWait::OwnVersions,
             machine if catalogue.has_departed(&machine) => ErasureWait::DepartedVersions,
             _ => ErasureWait::OtherVersions,
         }));
         waits.extend(held.found.first().map(|_| ErasureWait::OwnVersions));
         waits.extend(published.failure.or(held.failure).map(|_| ErasureWait::Unreadable));
         if !report.revived.is_empty() {
-            if self.finder.may_have(self.fs, &catalogue.kept_for(&request.folder.name), &report.revived).await {
+            if self.finder.may_have(self.features, &catalogue.kept_for(&request.folder.name), &report.revived).await {
                 waits.insert(ErasureWait::Revived);
             } else {
                 report.revived.clear();
@@ -397,10 +404,10 @@ impl ErasureStep<'_> {
         if !waits.is_empty() {
             report.overwrite = 0;
         } else if report.overwrite == 0 {
-            self.fs.ask_for_erasure().await;
-            report.overwrite = self.fs.erasures().borrow().asked;
+            self.history().ask_for_overwrite().await;
+            report.overwrite = self.history().overwrites().borrow().asked;
         }
-        let ErasureProgress { asked, done, .. } = *self.fs.erasures().borrow();
+        let OverwriteProgress { asked, done, .. } = *self.history().overwrites().borrow();
         // Later requests are those of other deletions.
         if waits.is_empty() && done < asked.min(report.overwrite) {
             waits.insert(ErasureWait::Freeing);
@@ -423,10 +430,10 @@ impl ErasureStep<'_> {
     async fn may_be_on_disk(&self) -> Result<bool> {
         let Some(line) = self.line().filter(|line| line.is_active()) else { return Ok(false) };
         let request = &self.erasure.request;
-        let is_eraser = self.erasure.listing.publisher == self.fs.local();
-        for folder in self.fs.synced_sources().into_iter().filter(|folder| folder.name == request.folder.name) {
+        let is_eraser = self.erasure.listing.publisher == self.names().local();
+        for folder in self.names().synced_sources().into_iter().filter(|folder| folder.name == request.folder.name) {
             let paths = request.paths.clone();
-            let search = self.fs.deps.blocking.run(move || {
+            let search = self.deps.blocking.run(move || {
                 let mut found = paths.on_disk(&folder.path)?;
                 // The user who asks has chosen to keep a file that is excluded on their own machine.
                 found.retain(|path| !(is_eraser && is_excluded_path(&folder.path, &folder.exclude, path)));
@@ -434,7 +441,7 @@ impl ErasureStep<'_> {
             });
             let Ok(Ok(Ok(found))) = timeout(DISK_TIMEOUT, search).await else { return Ok(true) };
             for path in found {
-                if self.fs.view_of(line.current())?.link(&composed_path(&path)).await?.is_none() {
+                if self.names().view_of(line.current())?.link(&composed_path(&path)).await?.is_none() {
                     return Ok(true);
                 }
             }
@@ -444,12 +451,12 @@ impl ErasureStep<'_> {
 
     /// Returns whether the saved share links no longer have the erased paths.
     async fn revoke_links(&self) -> bool {
-        let Some(revoke) = self.fs.shared.erasure_jobs.links.get() else { return false };
+        let Some(revoke) = self.shared.erasure_jobs.links.get() else { return false };
         revoke(LinkErasure { paths: self.erasure.request.paths.clone(), scope: self.scope.clone() }).await
     }
 
     fn waits_of_backups(&self, pass: u64) -> Vec<ErasureWait> {
-        let shared = self.fs.writable(&self.scope.0[0].name);
+        let shared = self.names().writable(&self.scope.0[0].name);
         let others = shared.active().filter(|line| Some(*line) != self.line());
         let erasure = Arc::new(BackupErasure {
             id: self.erasure.id().to_owned(),
@@ -460,17 +467,17 @@ impl ErasureStep<'_> {
             scope: self.scope.clone(),
             namesakes: others.flat_map(Timeline::versions).flat_map(origins).collect(),
         });
-        let jobs = &self.fs.shared.erasure_jobs;
+        let jobs = &self.shared.erasure_jobs;
         lock(&jobs.for_backups).insert(erasure.id.clone(), erasure.clone());
         jobs.backups.get().map_or_else(|| vec![ErasureWait::Backup], |lookup| lookup(&erasure))
     }
 
     /// Tells the user where the file may remain: on the machine that asked or, if that is locked out, on each machine.
     async fn tell_of_exceptions(&self) -> Result<()> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let mut places = Vec::new();
         for machine in self.erasure.machines() {
-            let name = self.fs.machine_name(&machine);
+            let name = self.names().machine_name(&machine);
             for wait in self.erasure.waits_of(&machine) {
                 places.push(match wait {
                     ErasureWait::AppendOnly => format!("in an append-only backup of {name}"),
@@ -485,15 +492,15 @@ impl ErasureStep<'_> {
         }
         places.dedup();
         let eraser = self.erasure.listing.publisher;
-        if !places.is_empty() && (eraser == self.fs.local() || catalogue.is_excluded(&eraser)) {
+        if !places.is_empty() && (eraser == self.names().local() || catalogue.is_excluded(&eraser)) {
             let name = self.erasure.request.folder.name.clone();
-            self.fs.give_notice(FsNotice::NotErased { name, places: places.join(" and ") }).await?;
+            self.names().give_notice(FsNotice::NotErased { name, places: places.join(" and ") }).await?;
         }
         Ok(())
     }
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Returns this machine's pins of fixed content that have an erased path, or may have one of the `roots`.
     pub(super) async fn pins_with(
         &self,
@@ -502,12 +509,12 @@ impl Past<'_> {
         roots: &BTreeSet<SaltedHash>,
     ) -> Result<Vec<Publication>> {
         let mut pins = Vec::new();
-        for pin in self.fs.deps.repair.pinned()? {
+        for pin in self.deps.repair.pinned()? {
             let PinTarget::Root(pinned) = pin else { continue };
             // A pinned version that was pruned since may have content that no version had at the time of the request.
             let covered = pinned.name.as_ref().and_then(|name| scope.cover(name, (*pinned).clone()));
-            if !finder.search(self.fs, Vec::from_iter(covered)).await.found.is_empty()
-                || finder.may_have(self.fs, std::slice::from_ref(&pinned), roots).await
+            if !finder.search(self.features, Vec::from_iter(covered)).await.found.is_empty()
+                || finder.may_have(self.features, std::slice::from_ref(&pinned), roots).await
             {
                 pins.push(*pinned);
             }

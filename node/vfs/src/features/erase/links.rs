@@ -3,10 +3,10 @@
 use p2p_node_util::boxed;
 
 use super::{
-    ErasedPaths,
+    Erasing,
     scope::{CoveredFolder, ErasureScope},
 };
-use crate::{Result, history::Past, names::anchor::PathAnchor};
+use crate::{Result, history::erased_paths::ErasedPaths, names::anchor::PathAnchor};
 
 /// An erasure, as far as it concerns share links.
 #[derive(Clone, Debug)]
@@ -15,13 +15,13 @@ pub struct LinkErasure {
     pub(super) scope: ErasureScope,
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Returns whether `erasure` revokes the link with this anchor. A link to a later file at the same path stays.
     #[boxed]
     pub async fn erases_link(&self, erasure: &LinkErasure, anchor: &PathAnchor) -> bool {
         let spans = erasure.paths.spans_along(anchor.path());
         let (publisher, number) = anchor.first_version();
-        let publisher = publisher.unwrap_or(self.fs.local());
+        let publisher = publisher.unwrap_or(self.names().local());
         let covers = |folder: &CoveredFolder| {
             anchor.has_name(&folder.name)
                 && anchor.has_origin(&folder.origins)
@@ -36,8 +36,8 @@ impl Past<'_> {
     }
 
     async fn opens_nothing(&self, anchor: &PathAnchor) -> Result<bool> {
-        let Some(version) = self.fs.review_anchor(anchor).await?.version else { return Ok(true) };
-        let view = self.fs.view_of(&version)?;
+        let Some(version) = self.review_anchor(anchor).await?.version else { return Ok(true) };
+        let view = self.names().view_of(&version)?;
         Ok(view.link(anchor.path()).await?.is_none())
     }
 }

@@ -10,16 +10,15 @@ use p2p_protocol::{
     dag::attribute_path,
 };
 
-use super::{find::TaintedVersion, request::PathErasure};
+use super::{Erasing, find::TaintedVersion};
 use crate::{
     Result,
     history::{
-        Past,
+        erasure_requests::PathErasure,
         rules::batches::{BatchKind, BatchName, TrashEntry},
     },
-    names::view::View,
-    trees::{StoredTree, TreeEdit, TreeRoots, attribute_root},
-    writer::commit::CopyWait,
+    names::{opening::attribute_root, view::View},
+    trees::{CopyWait, StoredTree, TreeEdit, TreeRoots},
 };
 
 /// Revisions that are published together. Their new nodes have only the grace period to protect them until then.
@@ -32,34 +31,36 @@ struct RevisedVersion {
     is_acknowledged: bool,
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Stores a copy of a publication without its erased entries, and without its two-way state, which names them too.
     /// `neighbour` is an earlier copy that the manifest can be derived from.
     async fn revised(&self, tainted: &TaintedVersion, neighbour: Option<&Publication>) -> Result<RevisedVersion> {
         let old = &tainted.kept;
-        let mut tree = self.fs.open_version(old.clone())?;
+        let mut tree = self.names().open_version(old.clone())?;
         if !tainted.is_trash() {
             // Use counts are cached by name, so under its own name a snapshot would be counted from scratch.
             tree.name.clone_from(&tainted.name);
         }
         let start = TreeRoots { content: tree.root(), attributes: attribute_root(old) };
         let edits = tainted.entries.iter().map(|entry| TreeEdit::Remove { path: entry.place.clone() }).collect();
-        let (nodes, roots) = self.fs.edit_tree(self.fs.nodes(&tree), Some(start), edits).await?;
+        let (nodes, roots) = self.trees().edit_tree(self.trees().nodes(&tree), Some(start), edits).await?;
 
-        let job = self.fs.begin_job(CopyWait::default().replication(old.replicas)).await?;
+        let job = self.trees().begin_job(CopyWait::default().replication(old.replicas)).await?;
         job.allow_reserve();
         // A manifest that lists a state differs from the copy's in every block of that state.
         let neighbour = neighbour.filter(|copy| old.lineage.has_state && copy.wrapped_key == old.wrapped_key);
-        let base = self.fs.open_version(neighbour.unwrap_or(old).clone())?;
-        let stored = match self.fs.store_tree(&nodes, Some(&base), roots, (&job, true)).await {
+        let base = self.names().open_version(neighbour.unwrap_or(old).clone())?;
+        self.writer().lend_reserve(&nodes.name, &job).await;
+        let stored = match self.trees().store_tree(&nodes, Some(&base), roots, (&job, true)).await {
             // The difference to the neighbour includes other files, which may be lost.
-            Err(_) if neighbour.is_some() => self.fs.store_tree(&nodes, Some(&tree), roots, (&job, true)).await,
+            Err(_) if neighbour.is_some() => self.trees().store_tree(&nodes, Some(&tree), roots, (&job, true)).await,
             stored => stored,
         };
         let StoredTree { listing, chunks, size } = stored?;
         let copies = job.finish().await?.min;
-        let is_awaited = |machine: &PeerId| self.fs.deps.catalogue.member_list().current().stores(machine);
-        let is_acknowledged = copies >= old.replicas.min(2) || !self.fs.absent_members().iter().any(is_awaited);
+        let is_awaited = |machine: &PeerId| self.deps.catalogue.member_list().current().stores(machine);
+        let is_acknowledged =
+            copies >= old.replicas.min(2) || !self.trees().attendance().absent_members().iter().any(is_awaited);
         let revision = Some(old.next_revision());
         let lineage = Lineage { attributes: roots.attributes, has_state: false, revision, ..old.lineage.clone() };
         let root = nodes.stored(roots.content, 0).0;
@@ -70,13 +71,13 @@ impl Past<'_> {
     /// Revises this machine's publications among `tainted`, except those that must wait for a merge or a rebase.
     /// `revived` are the erased roots that a concurrent change has written.
     pub(super) async fn revise_own(&self, tainted: &[TaintedVersion], revived: &HashSet<Cid>) -> Result<()> {
-        let own = Vec::from_iter(tainted.iter().filter(|version| version.kept.publisher == self.fs.local()));
+        let own = Vec::from_iter(tainted.iter().filter(|version| version.kept.publisher == self.names().local()));
         let mut neighbour = None;
         for batch in own.chunk_by(|a, b| a.name == b.name).flat_map(|of_name| of_name.chunks(BATCH)) {
-            let volume = self.fs.volume(&batch[0].name);
+            let volume = self.writer().volume(&batch[0].name);
             let mut publisher = volume.publisher.lock().await;
             let _reported_by_the_journal = volume.publish_earlier_writes(&mut publisher).await;
-            let shared = self.fs.writable(&batch[0].name);
+            let shared = self.names().writable(&batch[0].name);
             let mut revisions = Vec::new();
             for version in batch {
                 let is_revived = version.entries.iter().any(|entry| revived.contains(&entry.link.cid));
@@ -95,7 +96,7 @@ impl Past<'_> {
                     neighbour = revisions.last().cloned();
                 }
             }
-            self.fs.deps.catalogue.revise(revisions).await?;
+            self.deps.catalogue.revise(revisions).await?;
         }
         Ok(())
     }
@@ -106,12 +107,12 @@ impl Past<'_> {
             // A synced folder would supply the file again.
             return Ok(!is_revived && !old.lineage.has_state && old.writer_kind() != Some(WriterKind::Sync));
         }
-        Ok(!old.lineage.has_state || self.fs.is_merged_into_head(line, old).await?)
+        Ok(!old.lineage.has_state || self.writer().is_merged_into_head(line, old).await?)
     }
 
     /// Revises the withdrawn versions that this archive holds.
     pub(super) async fn revise_held(&self, held: &[TaintedVersion]) -> Result<()> {
-        let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
+        let Some(archive) = &self.deps.archive else { return Ok(()) };
         let mut neighbour = None;
         for version in held {
             let revision = self.revised(version, neighbour.as_ref()).await?.publication;
@@ -123,11 +124,11 @@ impl Past<'_> {
     /// Replaces the versions, snapshots and trash of the departed machines that have `tainted` ones in `line` with
     /// this machine's copies. Whatever cannot be replaced expires as usual.
     pub(super) async fn act_for_departed(&self, line: &Timeline, tainted: &[TaintedVersion]) -> Result<()> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let name = line.current().name.as_deref().unwrap_or_default();
         let publishers = tainted.iter().filter(|version| version.name == name).map(|version| version.kept.publisher);
         for machine in BTreeSet::from_iter(publishers).into_iter().filter(|machine| catalogue.has_departed(machine)) {
-            let volume = self.fs.volume(name);
+            let volume = self.writer().volume(name);
             let _publisher = volume.publisher.lock().await;
             let droppable = catalogue.droppable_of(line, machine);
             if self.copy_departed(line, machine, &droppable, tainted).await? {
@@ -145,13 +146,13 @@ impl Past<'_> {
         droppable: &[Publication],
         tainted: &[TaintedVersion],
     ) -> Result<bool> {
-        let catalogue = &self.fs.deps.catalogue;
+        let catalogue = &self.deps.catalogue;
         let name = line.current().name.as_deref().unwrap_or_default();
         let (trash, mut uncopied): (Vec<_>, Vec<_>) =
             droppable.iter().partition(|old| old.name == Some(trash_tree_name(name)));
         uncopied.retain(|old| !catalogue.has_copy_of(line, old));
         let newest_of = |machine: &PeerId| line.newest_by(machine).map(|newest| newest.version);
-        if !uncopied.is_empty() && newest_of(&self.fs.local()) <= newest_of(&machine) {
+        if !uncopied.is_empty() && newest_of(&self.names().local()) <= newest_of(&machine) {
             // Otherwise the publisher of the current version makes the copies.
             if !catalogue.has_departed(&line.current().publisher) {
                 return Ok(false);
@@ -168,9 +169,9 @@ impl Past<'_> {
         }
         let mut entries = Vec::new();
         for tree in trash {
-            entries.extend(self.batches_as_entries(&cleaned(tree).await?.publication).await?);
+            entries.extend(self.history().batches_as_entries(&cleaned(tree).await?.publication).await?);
         }
-        self.add_to_trash(line.current(), entries).await.map(|()| true)
+        self.history().add_to_trash(line.current(), entries).await.map(|()| true)
     }
 
     /// Links into this machine's trash the erased entries that other machines' publications have, or had until they
@@ -181,7 +182,8 @@ impl Past<'_> {
         line: &Timeline,
         tainted: &[TaintedVersion],
     ) -> Result<()> {
-        let (own, mut foreign): (Vec<_>, Vec<_>) = tainted.iter().partition(|of| of.kept.publisher == self.fs.local());
+        let (own, mut foreign): (Vec<_>, Vec<_>) =
+            tainted.iter().partition(|of| of.kept.publisher == self.names().local());
         let own = own.iter().filter(|version| version.is_trash()).flat_map(|version| &version.entries);
         let mut kept = HashSet::<_>::from_iter(own.map(|entry| (&entry.path, entry.link.cid)));
         let folder = &erasure.request.folder;
@@ -189,7 +191,8 @@ impl Past<'_> {
         foreign.sort_by_key(|version| std::cmp::Reverse(version.entries[0].number));
         let mut entries = Vec::new();
         for version in foreign {
-            let attributes = View::of_attributes(self.fs, self.fs.open_version(version.kept.clone())?);
+            let attributes =
+                View::of_attributes(self.features.names(), self.names().open_version(version.kept.clone())?);
             for entry in version.entries.iter().filter(|entry| entry.number <= folder.last) {
                 if !kept.insert((&entry.path, entry.link.cid)) {
                     continue;
@@ -201,7 +204,7 @@ impl Past<'_> {
                 let batch = BatchName {
                     version: entry.number,
                     removed_milliseconds: erasure.listing.time_milliseconds,
-                    since: self.fs.now(),
+                    since: self.names().now(),
                     depth: entry.path.len(),
                     kind: BatchKind::Deleted,
                 };
@@ -209,8 +212,8 @@ impl Past<'_> {
                 entries.push(TrashEntry { batch, path: entry.path.clone(), link: entry.link, attributes, wrapped_key });
             }
         }
-        let volume = self.fs.volume(&folder.name);
+        let volume = self.writer().volume(&folder.name);
         let _publisher = volume.publisher.lock().await;
-        self.add_to_trash(line.current(), entries).await
+        self.history().add_to_trash(line.current(), entries).await
     }
 }

@@ -10,8 +10,11 @@ use p2p_protocol::{
     catalogue::{Publication, Timeline},
 };
 
-use super::request::{ErasureRequest, PathErasure, RequestedFolder};
-use crate::{history::Past, names::anchor::origins};
+use super::Erasing;
+use crate::{
+    history::erasure_requests::{ErasureRequest, PathErasure, RequestedFolder},
+    names::anchor::origins,
+};
 
 /// A timeline that a request covers.
 #[derive(Clone, Debug)]
@@ -97,9 +100,9 @@ impl ErasureRequest {
     }
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     fn covered_folder(&self, RequestedFolder { name, origins: wanted, last }: &RequestedFolder) -> CoveredFolder {
-        let shared = self.fs.writable(name);
+        let shared = self.names().writable(name);
         let is_wanted = |line: &&Timeline| line.versions().iter().flat_map(origins).any(|of| wanted.contains(&of));
         let line = shared.timelines().iter().find(is_wanted);
         let mut strangers = BTreeSet::new();
@@ -131,7 +134,7 @@ impl Past<'_> {
         };
         let removal = named.line.iter().flat_map(Timeline::versions).find(|mark| is_concurrent_removal(mark));
         if let Some(line) = named.line.as_ref().filter(|line| !line.is_active() || removal.is_some())
-            && let Some(renamed) = self.fs.last_of_renames(line).await.filter(|renamed| renamed != line)
+            && let Some(renamed) = self.names().last_of_renames(line).await.filter(|renamed| renamed != line)
         {
             let until = erasure.listing.time_milliseconds.max(removal.map_or(0, |mark| mark.time_milliseconds));
             let last = renamed.versions().iter().find(|copy| copy.time_milliseconds <= until);
@@ -161,8 +164,8 @@ impl Past<'_> {
 
     /// Returns the publications of the catalogue that keep content of `name`, even if it is in the trash.
     pub(super) fn keepers_of(&self, name: &str) -> Vec<Publication> {
-        let mut kept = self.fs.deps.catalogue.kept_for(name);
-        kept.extend(self.fs.writable(name).versions().filter(|mark| mark.lineage.trash && !mark.removed).cloned());
+        let mut kept = self.deps.catalogue.kept_for(name);
+        kept.extend(self.names().writable(name).versions().filter(|mark| mark.lineage.trash && !mark.removed).cloned());
         kept
     }
 }

@@ -17,11 +17,18 @@ use p2p_protocol::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::{EntryMark, find::TaintedVersion, paths::uncopied_name, trace::entries_below};
+use super::{Erasing, find::TaintedVersion, trace::entries_below};
 use crate::{
-    Fs, Result,
-    history::{CONCURRENT_VERSIONS, Past, moves::CONCURRENT_READS, usage::ChunkTally},
-    trees::{DraftNodes, EditableTree, TreePath, join_path},
+    Result,
+    features::Features,
+    history::{
+        CONCURRENT_VERSIONS,
+        erased_paths::{EntryMark, uncopied_name},
+        moves::CONCURRENT_READS,
+        usage::ChunkTally,
+    },
+    names::opening::EditableTree,
+    trees::{DraftNodes, TreePath, join_path},
     writer::two_way::{DescribedLink, describe_root},
 };
 
@@ -128,12 +135,12 @@ impl SearchedTree<'_> {
 
     /// Returns the topmost entries that differ in `newer`, or else the top directory. Versions share most entries, so
     /// the work grows with the changes between them.
-    async fn entries_not_in(&self, fs: &Fs, newer: Option<&Self>) -> Result<Vec<SearchedEntry<'_>>> {
+    async fn entries_not_in(&self, features: &Features, newer: Option<&Self>) -> Result<Vec<SearchedEntry<'_>>> {
         let Some(newer) = newer.filter(|newer| !newer.is_trash() && !self.is_trash()) else {
             let link = ChildLink { cid: self.tree.root(), tsize: self.tree.head.size };
             return Ok(vec![SearchedEntry { tree: self, place: Vec::new(), link }]);
         };
-        let changes = fs.topmost_changes(&self.tree, &newer.tree).await?.into_iter();
+        let changes = features.trees().topmost_changes(&self.tree, &newer.tree).await?.into_iter();
         Ok(changes
             .filter_map(|change| Some(SearchedEntry { tree: self, link: change.old?, place: change.path }))
             .collect())
@@ -164,8 +171,8 @@ impl<'a> SearchedEntry<'a> {
 
     /// Returns whether the store's index shows that the entry's root is all of it. That is much cheaper than a read,
     /// and true of most files. A link alone does not tell a file from a directory.
-    fn is_one_chunk(&self, fs: &Fs) -> Result<bool> {
-        let root = fs.deps.store.lookup(&self.link.cid.hash)?;
+    fn is_one_chunk(&self, features: &Features) -> Result<bool> {
+        let root = features.deps.store.lookup(&self.link.cid.hash)?;
         // The size of the top directory counts only the files' bytes.
         Ok(!self.place.is_empty() && root.is_some_and(|root| u64::from(root.length) == self.link.tsize))
     }
@@ -187,11 +194,11 @@ impl<'a> SearchedEntry<'a> {
         Ok(false)
     }
 
-    async fn examine(&self, fs: &Fs, files: &ErasedFiles) -> Result<Resemblance<'a>> {
+    async fn examine(&self, features: &Features, files: &ErasedFiles) -> Result<Resemblance<'a>> {
         consume_budget().await;
         let tsize = self.link.tsize;
         let has_size = files.sizes.range(tsize.saturating_sub(MAX_ROOT_OVERHEAD)..=tsize).next().is_some();
-        if !has_size && self.is_one_chunk(fs)? {
+        if !has_size && self.is_one_chunk(features)? {
             return Ok(Resemblance::Other(Vec::new()));
         }
         if let DescribedLink::Entry(file) = describe_root(&self.tree.nodes, self.link).await? {
@@ -208,7 +215,7 @@ impl<'a> SearchedEntry<'a> {
 }
 
 struct TwinSearch<'a> {
-    fs: &'a Fs,
+    features: &'a Features,
     files: &'a ErasedFiles,
     /// The number of entries that may still be examined.
     budget: usize,
@@ -221,9 +228,10 @@ impl TwinSearch<'_> {
     /// Searches the `trees` of one folder, which are ordered newest first. They are read together, one level at a
     /// time, so the number of round trips does not grow with the number of versions.
     async fn search(&mut self, trees: &[SearchedTree<'_>]) {
-        let Self { fs, files, .. } = *self;
+        let Self { features, files, .. } = *self;
         let newer = std::iter::once(None).chain(trees.iter().map(Some));
-        let comparisons = Vec::from_iter(trees.iter().zip(newer).map(|(tree, newer)| tree.entries_not_in(fs, newer)));
+        let comparisons =
+            Vec::from_iter(trees.iter().zip(newer).map(|(tree, newer)| tree.entries_not_in(features, newer)));
         let mut comparisons = stream::iter(comparisons).buffered(CONCURRENT_VERSIONS);
         let mut level = Vec::new();
         while let Some(entries) = comparisons.next().await {
@@ -234,7 +242,7 @@ impl TwinSearch<'_> {
         let mut twins = Vec::new();
         while !level.is_empty() {
             let examined = std::mem::take(&mut level);
-            let reads = Vec::from_iter(examined.iter().map(|entry| entry.examine(fs, files)));
+            let reads = Vec::from_iter(examined.iter().map(|entry| entry.examine(features, files)));
             let mut outcomes = stream::iter(reads).buffered(CONCURRENT_READS).zip(stream::iter(&examined));
             while let Some((outcome, entry)) = outcomes.next().await {
                 match outcome {
@@ -278,7 +286,7 @@ impl TwinSearch<'_> {
     }
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Surveys the `tainted` versions of the folder whose current version is `current`.
     pub(super) async fn survey(&self, current: &Publication, tainted: &[TaintedVersion]) -> Result<ContentSurvey> {
         let mut files = ErasedFiles::default();
@@ -286,8 +294,8 @@ impl Past<'_> {
         let mut erased = Vec::new();
         let mut is_incomplete = false;
         for version in tainted {
-            let tree = self.fs.open_version(version.kept.clone())?;
-            let nodes = self.fs.nodes(&tree);
+            let tree = self.names().open_version(version.kept.clone())?;
+            let nodes = self.trees().nodes(&tree);
             files
                 .paths
                 .entry(version.name.clone())
@@ -314,13 +322,13 @@ impl Past<'_> {
             erased.push((nodes, links));
         }
 
-        let mut folders: Vec<Publication> = self.fs.names().await.try_collect().await?;
-        folders.retain(|folder| self.fs.may_change(folder));
-        folders.extend(self.fs.trashed().await.iter().map(|line| line.current().clone()));
+        let mut folders: Vec<Publication> = self.writer().list_names().await.try_collect().await?;
+        folders.retain(|folder| self.names().may_change(folder));
+        folders.extend(self.names().trashed().await.iter().map(|line| line.current().clone()));
         // The file's own folder comes first, because the budget may not reach the others.
         folders.sort_by_key(|folder| folder.name != current.name);
         let mut search = TwinSearch {
-            fs: self.fs,
+            features: self.features,
             files: &files,
             budget: MAX_EXAMINED,
             kept: ChunkTally::default(),
@@ -356,7 +364,7 @@ impl Past<'_> {
         tainted: &'a [TaintedVersion],
     ) -> Result<Vec<SearchedTree<'a>>> {
         let mut earlier = self.keepers_of(name);
-        earlier.extend(self.held(Some(name))?.into_iter().map(|held| held.publication));
+        earlier.extend(self.history().held(Some(name))?.into_iter().map(|held| held.publication));
         earlier.sort_by_key(|kept| {
             let number = kept.lineage.snapshot_of.unwrap_or(kept.version);
             (kept.name == Some(trash_tree_name(name)), Reverse(number))
@@ -366,8 +374,8 @@ impl Past<'_> {
             let own = tainted.iter().filter(|version| version.kept.version_key() == kept.version_key());
             let erased = own.flat_map(|version| &version.entries).map(|entry| &entry.place[..]).collect();
             let is_current = at == 0 && kept.is_content();
-            if let Ok(tree) = self.fs.open_content(kept) {
-                trees.push(SearchedTree { name, nodes: self.fs.nodes(&tree), tree, is_current, erased });
+            if let Ok(tree) = self.names().open_content(kept) {
+                trees.push(SearchedTree { name, nodes: self.trees().nodes(&tree), tree, is_current, erased });
             }
         }
         Ok(trees)

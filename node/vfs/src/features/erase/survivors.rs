@@ -10,13 +10,13 @@ use p2p_node_content::scanner::edited_files;
 use p2p_protocol::dag::{ChildLink, PathChange};
 
 use super::{
-    paths::uncopied_name,
+    Erasing,
     survey::MAX_ROOT_OVERHEAD,
     trace::{TracedPath, entries_below},
 };
 use crate::{
     Result,
-    history::{Past, moves::MoveKeys, rules::trash::is_scratch},
+    history::{erased_paths::uncopied_name, is_scratch, moves::MoveKeys},
     names::view::View,
     trees::TreePath,
 };
@@ -48,14 +48,14 @@ fn number_of(view: &View) -> u64 {
     view.tree().head.version
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Returns the survivors of the `traced` paths. `chain` has the versions that lead to the newest, oldest first.
     pub(super) async fn survivors(&self, chain: &[View], traced: &[TracedPath]) -> Result<Vec<SurvivingEntry>> {
         let mut followed = BTreeMap::new();
         let mut vacated = BTreeSet::new();
         for at in 1..chain.len() {
             match self.follow_departures(chain, at - 1, traced, &mut followed).await {
-                Err(why) if !self.fs.is_lost(&why) => return Err(why),
+                Err(why) if !self.trees().is_lost(&why) => return Err(why),
                 _ => vacated.extend(followed.values().flatten().filter(|(_, last)| *last == at - 1).cloned()),
             }
         }
@@ -102,7 +102,7 @@ impl Past<'_> {
             return Ok(());
         }
 
-        let changes = self.fs.topmost_changes(older.tree(), newer.tree()).await?;
+        let changes = self.trees().topmost_changes(older.tree(), newer.tree()).await?;
         let is_traced = |path: &[String]| (1..=path.len()).any(|end| changed.contains(&path[..end]));
         let mut left = BTreeSet::new();
         for PathChange { path, .. } in changes.iter().filter(|change| change.old.is_some()) {
@@ -151,7 +151,7 @@ impl Past<'_> {
         if written.is_empty() {
             return Ok(Vec::new());
         }
-        let old_nodes = self.fs.nodes(older.tree());
+        let old_nodes = self.trees().nodes(older.tree());
         let mut departed = Vec::new();
         for path in left {
             if let Some(link) = older.link(path).await? {
@@ -166,7 +166,7 @@ impl Past<'_> {
             sizes.range(link.tsize.saturating_sub(MAX_ROOT_OVERHEAD)..=link.tsize + MAX_ROOT_OVERHEAD).next().is_some()
         };
         let is_too_small = |link: &ChildLink| sizes.first().is_none_or(|least| link.tsize + MAX_ROOT_OVERHEAD < *least);
-        let new_nodes = self.fs.nodes(newer.tree());
+        let new_nodes = self.trees().nodes(newer.tree());
         let mut arrived = Vec::new();
         for start in written {
             arrived.extend(entries_below(&new_nodes, start, is_too_small).await?);

@@ -16,11 +16,11 @@ use p2p_protocol::{
     dag::{ChildLink, PathChange},
 };
 
-use super::{EntryMark, ErasedPaths, survey::MAX_MARKED, survivors::SurvivingEntry};
+use super::{Erasing, survey::MAX_MARKED, survivors::SurvivingEntry};
 use crate::{
     Result,
     history::{
-        Past,
+        erased_paths::{EntryMark, ErasedPaths},
         moves::{CONCURRENT_READS, MoveKey, MoveKeys},
     },
     names::view::View,
@@ -110,11 +110,11 @@ pub(super) async fn entries_below(
     Ok(all)
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Returns `path`, the logs that it has had if it is a database, and its former paths in the versions and
     /// snapshots of `line`.
     pub(super) async fn trace(&self, line: &Timeline, path: &[String]) -> Result<ErasureTrace> {
-        let (periodic, deletions) = self.fs.deps.catalogue.snapshots_by_purpose(line);
+        let (periodic, deletions) = self.deps.catalogue.snapshots_by_purpose(line);
         let mut versions = [line.versions(), &periodic, &deletions].concat();
         versions.retain(Publication::is_content);
         versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));
@@ -123,11 +123,11 @@ impl Past<'_> {
         let mut traced = vec![TracedPath::always(path.to_vec())];
         let mut chain = Vec::new();
         for version in &versions {
-            let view = self.fs.view_of(version)?;
+            let view = self.names().view_of(version)?;
             match self.trace_step(chain.last(), &view, &mut traced).await {
                 Ok(true) => chain.push(view),
                 Ok(false) => {}
-                Err(why) if self.fs.is_lost(&why) => {}
+                Err(why) if self.trees().is_lost(&why) => {}
                 Err(why) => return Err(why),
             }
         }
@@ -174,7 +174,7 @@ impl Past<'_> {
                 && file.kind != ContentKind::Directory
             {
                 starts.extend(
-                    self.fs.nodes(view.tree()).marks_of(link.cid, file.content.size).await.into_iter().flatten(),
+                    self.trees().nodes(view.tree()).marks_of(link.cid, file.content.size).await.into_iter().flatten(),
                 );
             }
         }
@@ -230,7 +230,7 @@ impl Past<'_> {
         newer: &View,
         older: &View,
     ) -> Result<Vec<TracedPath>> {
-        let changes = self.fs.topmost_changes(older.tree(), newer.tree()).await?;
+        let changes = self.trees().topmost_changes(older.tree(), newer.tree()).await?;
         let is_inside = |path: &[String]| changed.iter().any(|(known, _)| path.starts_with(&known.path));
         let removals = changes.iter().filter(|change| change.new.is_none() && !is_inside(&change.path));
         let removed = Vec::from_iter(removals.filter_map(|change| Some((change.path.clone(), change.old?))));
@@ -247,7 +247,7 @@ impl Past<'_> {
             }
         }
         let whole = HashSet::<_>::from_iter(removed.iter().map(|(_, link)| link.cid));
-        let nodes = self.fs.nodes(newer.tree());
+        let nodes = self.trees().nodes(newer.tree());
         let mut links = Vec::from_iter(changed.iter().map(|(_, link)| *link));
         for start in written {
             let below = entries_below(&nodes, start, |link| whole.contains(&link.cid)).await?;
@@ -259,7 +259,7 @@ impl Past<'_> {
         let mut arrived: HashMap<_, _> = links.iter().map(|link| (keys.of(link.cid), false)).collect();
         arrived.extend(changed.iter().map(|(known, link)| (keys.of(link.cid), known.follows_edits)));
 
-        let nodes = self.fs.nodes(older.tree());
+        let nodes = self.trees().nodes(older.tree());
         let mut departed = Vec::new();
         for start in removed {
             departed.extend(entries_below(&nodes, start, |link| arrived.contains_key(&MoveKey::Root(link.cid))).await?);
@@ -282,7 +282,7 @@ impl Past<'_> {
                 if let Some(size) = file.as_ref().map(|file| file.content.size) {
                     match nodes.marks_of(root, size).await {
                         Ok(own) => marks.extend(own),
-                        Err(why) if self.fs.is_lost(&why) => {}
+                        Err(why) if self.trees().is_lost(&why) => {}
                         Err(why) => return Err(why),
                     }
                 }
@@ -296,17 +296,19 @@ impl Past<'_> {
     }
 }
 
-impl Past<'_> {
+impl Erasing<'_> {
     /// Returns the paths and roots of the entries of the version `new` that its predecessor does not have there.
     pub(super) async fn arrivals_in(&self, line: &Timeline, new: &Publication) -> Result<Vec<(TreePath, Cid)>> {
         let Some(old) = line.versions().iter().find(|old| old.is_content() && new.continues(old)) else {
             return Ok(Vec::new());
         };
-        let tree = self.fs.open_version(new.clone())?;
+        let tree = self.names().open_version(new.clone())?;
         let mut roots = Vec::new();
-        for PathChange { path, new, .. } in self.fs.topmost_changes(&self.fs.open_version(old.clone())?, &tree).await? {
+        for PathChange { path, new, .. } in
+            self.trees().topmost_changes(&self.names().open_version(old.clone())?, &tree).await?
+        {
             if let Some(link) = new {
-                let below = entries_below(&self.fs.nodes(&tree), (path, link), |_| false).await?;
+                let below = entries_below(&self.trees().nodes(&tree), (path, link), |_| false).await?;
                 roots.extend(below.into_iter().map(|(path, link)| (path, link.cid)));
             }
         }

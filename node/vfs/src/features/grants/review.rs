@@ -10,10 +10,7 @@ use p2p_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::trail::AnchorTrail;
-use crate::{
-    Fs, Result,
-    names::anchor::{PathAnchor, origins_of},
-};
+use crate::{Result, features::Features, names::anchor::PathAnchor};
 
 /// Whether a share link opens its file or folder.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -52,7 +49,7 @@ impl ReviewedAnchor {
     }
 
     fn ended(anchor: &PathAnchor) -> Self {
-        Self::sleeping(&PathAnchor { ended: true, ..anchor.clone() })
+        Self::sleeping(&anchor.ended())
     }
 }
 
@@ -68,7 +65,7 @@ struct LastReview {
 #[derive(Default)]
 pub(crate) struct AnchorReviews(Mutex<HashMap<PathAnchor, LastReview>>);
 
-impl Fs {
+impl Features {
     /// Brings an anchor up to date with the catalogue. Cancel-safe.
     ///
     /// # Errors
@@ -83,7 +80,7 @@ impl Fs {
             Some(last) => (last.outcome.anchor, last.trail),
             None => (anchor.clone(), None),
         };
-        let outcome = self.without_login().review(latest, &mut trail).await?;
+        let outcome = self.with_login(None).review(latest, &mut trail).await?;
         let mut reviews = lock(reviews);
         // A concurrent review may have seen more.
         if let Some(other) = reviews.get(anchor).filter(|other| other.outcome.anchor.ended) {
@@ -102,11 +99,11 @@ impl Fs {
         if anchor.ended {
             return Ok(ReviewedAnchor::ended(&anchor));
         }
-        let Some(name) = anchor.name().map(|name| self.published_form(name)) else {
-            let version = anchor.root.as_ref().and_then(|root| self.version_with_root(&root.parse().ok()?));
+        let Some(name) = anchor.name().map(|name| self.names().published_form(name)) else {
+            let version = anchor.root.as_ref().and_then(|root| self.names().version_with_root(&root.parse().ok()?));
             return Ok(ReviewedAnchor { anchor, version });
         };
-        let shared = self.named(&name);
+        let shared = self.names().named(&name);
         if anchor.is_unbound() {
             match self.first_timeline(&anchor, &shared) {
                 Some(line) => anchor = bound_to(anchor, line),
@@ -124,10 +121,10 @@ impl Fs {
                     ReviewedAnchor::ended(&anchor)
                 });
             };
-            match self.renamed_to(line).await {
+            match self.names().renamed_to(line).await {
                 Some(moved) if moved.name.as_ref() == Some(&name) && successor.includes(&moved) => {
                     let since = line.current().version.saturating_add(1);
-                    anchor = bound_to(PathAnchor { since, by: None, ..anchor }, successor);
+                    anchor = bound_to(anchor.starting_at_number(since), successor);
                     line = successor;
                     *trail = None;
                 }
@@ -137,7 +134,7 @@ impl Fs {
             }
         }
         if let Some(root) = anchor.root.as_ref().and_then(|root| root.parse().ok()) {
-            let mut versions = line.versions().iter().cloned().chain(self.snapshots(line));
+            let mut versions = line.versions().iter().cloned().chain(self.names().snapshots(line));
             let version = versions.find(|version| version.is_content() && version.stems_from(&root));
             return Ok(ReviewedAnchor { anchor, version });
         }
@@ -159,8 +156,10 @@ impl Fs {
     fn first_timeline<'a>(&self, anchor: &PathAnchor, shared: &'a SharedName) -> Option<&'a Timeline> {
         let is_new = |line: &&Timeline| line.current().version >= anchor.since;
         let began = |line: &&Timeline| line.versions().last().map(|first| first.time_milliseconds);
-        let active =
-            shared.timeline_by(&self.local()).filter(is_new).or(shared.active().filter(is_new).min_by_key(began));
+        let active = shared
+            .timeline_by(&self.names().local())
+            .filter(is_new)
+            .or(shared.active().filter(is_new).min_by_key(began));
         active.or(shared.timelines().iter().filter(is_new).find(|line| line.is_in_trash()))
     }
 }
@@ -170,7 +169,7 @@ fn bound_to(anchor: PathAnchor, line: &Timeline) -> PathAnchor {
     let was_there =
         |version: &&Publication| version.version >= anchor.since && Some(version.time_milliseconds) <= anchor.time;
     let first = line.versions().iter().filter(|version| version.is_content()).find(was_there);
-    let anchor = PathAnchor { origins: origins_of([line]), ..anchor };
+    let anchor = anchor.in_timeline(line);
     match first {
         Some(first) => anchor.starting_at(first),
         None => anchor,

@@ -13,7 +13,8 @@ use p2p_protocol::{
 
 use super::review::GrantState;
 use crate::{
-    Fs, Result,
+    Result,
+    features::Features,
     history::is_scratch,
     names::{
         anchor::{PathAnchor, origins},
@@ -62,7 +63,7 @@ async fn is_empty(view: &View, path: &[String], entry: &FsEntry) -> Result<bool>
     })
 }
 
-impl Fs {
+impl Features {
     /// Extends `trail` to `head`, which the anchor shows, and returns the state of the grant there.
     pub(super) async fn follow_anchor(
         &self,
@@ -83,12 +84,12 @@ impl Fs {
                 Ok(GrantState::Ended) => return Ok(GrantState::Ended),
                 Ok(_) => {}
                 Err(why) => {
-                    let now = self.link_in(head, &anchor.path).await?.map(|link| link.cid);
+                    let now = self.names().link_in(head, &anchor.path).await?.map(|link| link.cid);
                     let in_place = trail.as_ref().filter(|trail| trail.state == GrantState::Active);
                     return match now {
                         None => Ok(GrantState::Sleeping),
                         Some(now) if in_place.is_some_and(|trail| trail.root == Some(now)) => Ok(GrantState::Active),
-                        Some(_) if self.is_lost(&why) => Ok(GrantState::Ended),
+                        Some(_) if self.trees().is_lost(&why) => Ok(GrantState::Ended),
                         Some(_) => Err(why),
                     };
                 }
@@ -105,7 +106,7 @@ impl Fs {
         trail: &mut Option<AnchorTrail>,
         version: Publication,
     ) -> Result<GrantState> {
-        let view = self.view_of(&version)?;
+        let view = self.names().view_of(&version)?;
         let at_path = root_at(&view, &anchor.path).await?;
         let place = match trail {
             None => at_path.map(|_| anchor.path.clone()),
@@ -148,7 +149,7 @@ impl Fs {
         if place.is_empty() {
             return Ok(Some(place));
         }
-        match self.compare_places(&place, &self.view_of(&trail.version)?, new).await {
+        match self.compare_places(&place, &self.names().view_of(&trail.version)?, new).await {
             // The last version may have been pruned while this machine was asleep, and then cannot be compared.
             Err(_) if !self.deps.catalogue.is_live(&trail.version) => Ok(found.map(|_| place)),
             compared => compared,
@@ -188,7 +189,7 @@ impl Fs {
             return Ok(None);
         }
         let root = entry.link;
-        let changes = self.topmost_changes(old.tree(), new.tree()).await?;
+        let changes = self.trees().topmost_changes(old.tree(), new.tree()).await?;
         let mut written = VecDeque::from_iter(changes.into_iter().filter_map(|it| Some((it.path, it.new?))));
         while let Some((place, link)) = written.pop_front() {
             if link.cid == root.cid {
@@ -208,7 +209,7 @@ impl Fs {
     async fn moved_and_edited(&self, path: &[String], old: &View, new: &View) -> Result<Option<TreePath>> {
         let before = FolderEntries::of(old, path).await?;
         let in_place = before.shared_with(&new.links(path).await?);
-        let changes = self.topmost_changes(old.tree(), new.tree()).await?;
+        let changes = self.trees().topmost_changes(old.tree(), new.tree()).await?;
         let added = changes.into_iter().filter(|it| it.old.is_none() && !it.path.starts_with(path));
         let mut added = VecDeque::from_iter(added.filter_map(|it| Some((it.path, it.new?))));
         while let Some((place, link)) = added.pop_front() {
@@ -228,23 +229,23 @@ impl Fs {
     /// Unreadable versions are skipped, because nothing can be restored from them either.
     async fn predecessors<'a>(&self, anchor: &PathAnchor, trail: &'a mut AnchorTrail) -> &'a HashSet<Cid> {
         if trail.predecessors.is_none() {
-            let shared = self.named(trail.version.name.as_deref().unwrap_or_default());
+            let shared = self.names().named(trail.version.name.as_deref().unwrap_or_default());
             let mut earlier = Vec::new();
             for line in shared.timelines() {
                 // A rename and its undoing leave the folder's own versions behind in a timeline of their own.
                 let is_own = |moved: Publication| {
                     moved.name == trail.version.name && origins(&moved).eq(origins(&trail.version))
                 };
-                if line.is_active() || !self.renamed_to(line).await.is_some_and(is_own) {
-                    earlier.extend(line.versions().iter().cloned().chain(self.snapshots(line)));
+                if line.is_active() || !self.names().renamed_to(line).await.is_some_and(is_own) {
+                    earlier.extend(line.versions().iter().cloned().chain(self.names().snapshots(line)));
                 }
             }
             earlier.retain(|old| old.is_content() && old.version < anchor.since);
             earlier.sort_unstable_by_key(|old| std::cmp::Reverse(old.version));
-            let mut roots = self.past().deleted_roots(&trail.version, &anchor.path, anchor.since).await;
+            let mut roots = self.history().deleted_roots(&trail.version, &anchor.path, anchor.since).await;
             let mut is_other = false;
             for old in earlier {
-                let Ok(link) = self.link_in(&old, &anchor.path).await else { continue };
+                let Ok(link) = self.names().link_in(&old, &anchor.path).await else { continue };
                 is_other |= link.is_none() || origins(&old).ne(origins(&trail.version));
                 roots.extend(link.filter(|_| is_other).map(|link| link.cid));
             }

@@ -10,8 +10,8 @@ use p2p_node_util::boxed;
 use p2p_protocol::{dag::DagProfile, seal::RootKey, two_way::DatabaseLog};
 
 use crate::{
-    Fs,
     error::FsError,
+    features::Features,
     trees::{DraftNodes, join_path},
 };
 
@@ -21,7 +21,7 @@ fn split_key(reference: &str) -> (&str, &str) {
     reference.split_at(key.map_or(reference.len(), |(path, _)| path.len()))
 }
 
-impl Fs {
+impl Features {
     /// Returns the non-empty logs of a resolved `file`, if it is a database. `reference` names it in errors.
     #[boxed]
     pub(crate) async fn logs_beside(
@@ -42,7 +42,7 @@ impl Fs {
         }
         let files = Vec::from_iter([file].into_iter().chain(logs.iter().map(|(_, log)| log)).map(|of| *of.chunk.cid()));
         let nodes = DraftNodes::new(file.source.clone(), reference, DagProfile::STANDARD, None);
-        match self.are_database(&nodes, &files).await {
+        match self.trees().are_database(&nodes, &files).await {
             Ok(true) => Ok(logs),
             Err(FsError::Read(why)) => Err(why),
             Ok(false) | Err(_) => Ok(Vec::new()),
@@ -56,7 +56,7 @@ impl Fs {
     /// Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn database_logs(&self, reference: &str) -> Result<Option<ReferencedLogs>, ReadError> {
-        let reference = self.with_fixed_version(&self.past().readable_reference(reference).await);
+        let reference = self.with_fixed_version(&self.history().readable_reference(reference).await);
         let file = self.deps.inspect.resolve(&reference).await?;
         let (path, key) = split_key(&reference);
         let logs = Vec::from_iter(self.logs_beside(&file, &reference).await?.iter().map(|(log, _)| ReferencedLog {
@@ -71,9 +71,9 @@ impl Fs {
     fn with_fixed_version(&self, reference: &str) -> String {
         let reference = self.deps.inspect.normalise(reference);
         let has_key = !split_key(&reference).1.is_empty();
-        match self.find_version(&reference) {
-            Ok((version, path)) if self.is_path(&reference) && version.name.is_some() && !has_key => {
-                join_path(&self.exact_reference(&version), &path)
+        match self.names().find_version(&reference) {
+            Ok((version, path)) if self.names().is_path(&reference) && version.name.is_some() && !has_key => {
+                join_path(&self.names().exact_reference(&version), &path)
             }
             _ => reference.into_owned(),
         }

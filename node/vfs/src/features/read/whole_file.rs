@@ -14,7 +14,7 @@ use p2p_node_platform::PositionedIo as _;
 use p2p_node_util::{boxed, io_reason::reason};
 use p2p_protocol::{Cid, two_way::DatabaseLog};
 
-use crate::{Fs, error::FsError, names::view::ViewedEntry};
+use crate::{error::FsError, features::Features, names::view::ViewedEntry};
 
 /// The size of the pieces in which the part of a database beyond the end of its file is read.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -24,7 +24,7 @@ type Result<T, E = ExportError> = std::result::Result<T, E>;
 /// A stored file with everything that belongs to its content.
 #[derive(Debug)]
 pub struct WholeFile {
-    fs: Fs,
+    features: Features,
     shown: String,
     file: ResolvedNode,
     log: Option<Arc<FetchedLog>>,
@@ -42,7 +42,7 @@ fn scratch_error(why: io::Error) -> ExportError {
     ExportError::Scratch(reason(&why))
 }
 
-impl Fs {
+impl Features {
     /// Returns the whole content of `file`, to which `reference` has just resolved. Cancel-safe.
     ///
     /// # Errors
@@ -59,28 +59,26 @@ impl Fs {
 
     /// Returns `file` with its stored bytes, even if it is a database. `shown` names it in errors.
     pub fn plain_file(&self, file: ResolvedNode, shown: &str) -> WholeFile {
-        WholeFile { fs: self.clone(), shown: shown.to_owned(), file, log: None }
+        WholeFile { features: self.clone(), shown: shown.to_owned(), file, log: None }
     }
-}
 
-impl ViewedEntry {
-    /// Returns the whole content of this file. Cancel-safe.
+    /// Returns the whole content of a `file` in a view. Cancel-safe.
     ///
     /// # Errors
     /// Fails if its root is unavailable, or if it is a database whose log cannot be fetched.
     #[boxed]
-    pub async fn whole_file(&self) -> Result<WholeFile> {
-        let mut whole = self.view.fs().plain_file(self.entry.resolve().await?, &self.entry.name);
+    pub async fn whole_entry(&self, file: &ViewedEntry) -> Result<WholeFile> {
+        let mut whole = self.plain_file(file.entry.resolve().await?, &file.entry.name);
         let unreadable = |why: FsError| match why {
             FsError::Read(why) => ExportError::Read(why),
-            why => ExportError::Io { what: self.entry.name.clone(), why: why.to_string() },
+            why => ExportError::Io { what: file.entry.name.clone(), why: why.to_string() },
         };
-        if !is_database_size(self.entry.content.size) {
+        if !is_database_size(file.entry.content.size) {
             return Ok(whole);
         }
-        let logs = self.view.logs_of(&self.path).await.map_err(unreadable)?;
+        let logs = file.view.logs_of(&file.path).await.map_err(unreadable)?;
         for (kind, link) in logs.0 {
-            let log = self.view.describe(kind.beside(&self.entry.name), link).await.map_err(unreadable)?;
+            let log = file.view.describe(kind.beside(&file.entry.name), link).await.map_err(unreadable)?;
             whole.add_log(kind, log.resolve().await?).await?;
         }
         Ok(whole)
@@ -93,12 +91,12 @@ impl WholeFile {
         if self.log.is_some() {
             return Ok(());
         }
-        let blocking = &self.fs.deps.blocking;
+        let blocking = &self.features.deps.blocking;
         let root = *log.chunk.cid();
-        let scratch = self.fs.deps.scratch.clone();
+        let scratch = self.features.deps.scratch.clone();
         let create = move || tempfile::tempfile_in(scratch).or_else(|_unwritable| tempfile::tempfile());
         let mut file = blocking.run(create).await?.map_err(scratch_error)?;
-        let mut pieces = self.fs.read(log, &kind.beside(&self.shown), 0, None)?;
+        let mut pieces = self.features.names().read(log, &kind.beside(&self.shown), 0, None)?;
         let mut offset = 0;
         while let Some(piece) = pieces.try_next().await? {
             let length = piece.len() as u64;
@@ -132,13 +130,16 @@ impl WholeFile {
     /// # Errors
     /// Fails if it is not a file.
     pub fn read(self, offset: u64, length: Option<u64>) -> Result<BoxStream<'static, Result<Bytes>>> {
-        let Some(log) = self.log.clone() else { return self.fs.read(self.file, &self.shown, offset, length) };
+        let Some(log) = self.log.clone() else {
+            return self.features.names().read(self.file, &self.shown, offset, length);
+        };
         let end = self.size().min(offset.saturating_add(length.unwrap_or(u64::MAX)));
         let stored_end = self.stored_size().min(end);
         let beyond = (offset.max(stored_end)..end).step_by(PIECE_BYTES as usize);
         let zeros = beyond.map(move |start| Ok(vec![0; PIECE_BYTES.min(end - start) as usize].into()));
-        let stored = self.fs.read(self.file, &self.shown, offset, Some(stored_end.saturating_sub(offset)))?;
-        let blocking = self.fs.deps.blocking.clone();
+        let stored =
+            self.features.names().read(self.file, &self.shown, offset, Some(stored_end.saturating_sub(offset)))?;
+        let blocking = self.features.deps.blocking.clone();
         let mut next = offset;
         let patched = stored.chain(stream::iter(zeros)).and_then(move |piece| {
             let start = next;

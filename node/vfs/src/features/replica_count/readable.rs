@@ -7,18 +7,17 @@ use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
 use tokio::time::timeout;
 
-use super::ListedChunks;
-use crate::Fs;
+use crate::{features::Features, names::listed_chunks::ListedChunks};
 
 /// How long an error message may be delayed by the search. `status` searches without a limit.
 const HINT_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Fs {
+impl Features {
     /// Returns a reference to the last complete version of the name in `reference`, if the version that it denotes is
     /// incomplete. Cancel-safe.
     #[boxed]
     pub async fn readable_instead(&self, reference: &str) -> Option<String> {
-        let (version, _) = self.find_version(reference).ok()?;
+        let (version, _) = self.names().find_version(reference).ok()?;
         let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
         let search = async {
             if self.is_readable(&version, &finder).await {
@@ -34,22 +33,23 @@ impl Fs {
         let name = version.name.as_ref()?;
         let shared = self.deps.catalogue.named(name);
         let line = shared.timeline_of(version)?;
-        let mut earlier = [line.versions().to_vec(), self.snapshots(line), self.deps.inspect.withdrawn(name)].concat();
+        let mut earlier =
+            [line.versions().to_vec(), self.names().snapshots(line), self.deps.inspect.withdrawn(name)].concat();
         earlier.retain(|other| other.is_content() && other.version < version.version);
         earlier.sort_by_key(|other| Reverse(other.version));
         for other in earlier {
             if self.is_readable(&other, finder).await {
-                return Some(self.numbered_reference(&other));
+                return Some(self.names().numbered_reference(&other));
             }
         }
         None
     }
 
     async fn is_readable(&self, version: &Publication, finder: &HolderFinder) -> bool {
-        let job = self.listing_job(version);
+        let job = self.names().listing_job(version);
         let mut listed = ListedChunks::new(version, None, &job);
         while let Some(chunks) = listed.next().await {
-            if self.holders_of(finder, &chunks, version.replicas).await.iter().any(Vec::is_empty) {
+            if self.names().holders_of(finder, &chunks, version.replicas).await.iter().any(Vec::is_empty) {
                 return false;
             }
         }

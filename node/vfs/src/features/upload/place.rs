@@ -13,10 +13,11 @@ use p2p_protocol::{
 
 use super::{StagedUpload, UploadTarget};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::{claim::Author, database::database_of_log, view::View},
-    trees::{EditableTree, TreePath, WhenTaken, composed_path, join_path, numbered_name},
+    features::Features,
+    names::{claim::Author, database::database_of_log, opening::EditableTree, view::View},
+    trees::{TreePath, WhenTaken, composed_path, join_path, numbered_name},
     writer::{
         commit::Receipt,
         transaction::{Durability, TreeParent, TreeRequest},
@@ -69,7 +70,7 @@ enum NameOccupant {
     Unrelated,
 }
 
-/// Where [`Fs::first_free`] looks.
+/// Where [`Features::first_free`] looks.
 enum NameScope<'a> {
     Top,
     /// A directory in a view, and the paths (in composed Unicode form) that earlier uploads of the batch have taken.
@@ -80,7 +81,7 @@ pub(super) fn name_for(file_name: &str) -> String {
     label_from(&composed(file_name), "upload")
 }
 
-impl Fs {
+impl Features {
     /// Publishes uploads that were begun for `target`, and returns the outcome of each. Uploads into a folder are
     /// published as one version, together with the `empty` directories.
     ///
@@ -114,17 +115,17 @@ impl Fs {
     /// Returns the current version of the name that contains `folder`, and the folder's path in it. The reference may
     /// be to any version, because others can publish during a long upload.
     pub(super) async fn upload_folder(&self, folder: &str) -> Result<(EditableTree, TreePath)> {
-        if self.find_version(folder).is_err() {
-            self.refresh(&[folder.to_owned()]).await;
+        if self.names().find_version(folder).is_err() {
+            self.names().refresh(&[folder.to_owned()]).await;
         }
-        let (tree, path) = match self.resolve_tree(folder).await {
+        let (tree, path) = match self.writer().resolve_tree(folder).await {
             Err(FsError::OldVersion { .. }) => {
-                let (version, path) = self.find_version(folder)?;
-                (self.open_version(self.follow(&version)?)?, path)
+                let (version, path) = self.names().find_version(folder)?;
+                (self.names().open_version(self.names().follow(&version)?)?, path)
             }
             found => found?,
         };
-        match self.locate_entry(&tree, &path).await {
+        match self.trees().locate_entry(&tree, &path).await {
             Ok(entry) if !entry.is_directory => Err(FsError::NotFolder(join_path(&tree.name, &path))),
             Ok(_) | Err(FsError::NotFound(_)) => Ok((tree, path)),
             Err(why) => Err(why),
@@ -133,7 +134,7 @@ impl Fs {
 
     async fn place_at_top(&self, upload: &StagedUpload, clash: UploadClash) -> Result<UploadPlace> {
         let wanted = name_for(&upload.path.concat());
-        let volume = self.volume(&wanted);
+        let volume = self.writer().volume(&wanted);
         let _turn = volume.placing.lock().await;
         let (name, occupant) = self.first_free(&NameScope::Top, &wanted, upload, clash).await?;
         let outcome = match occupant {
@@ -152,7 +153,7 @@ impl Fs {
         parent: TreeParent,
     ) -> Result<UploadOutcome> {
         let request = TreeRequest { name, parent, ..TreeRequest::default() };
-        let mut transaction = self.begin_tree(request, Author::Command).await?;
+        let mut transaction = self.writer().begin_tree(request, Author::Command).await?;
         transaction.take_key(upload.key.clone())?;
         let attributes = match upload.kind {
             ContentKind::File => transaction.stage_previous_mode().await?,
@@ -169,12 +170,12 @@ impl Fs {
         empty: &[TreePath],
         clash: UploadClash,
     ) -> Result<Vec<Result<UploadPlace>>> {
-        let volume = self.volume(&self.upload_folder(folder).await?.0.name);
+        let volume = self.writer().volume(&self.upload_folder(folder).await?.0.name);
         let _turn = volume.placing.lock().await;
         let (tree, folder) = self.upload_folder(folder).await?;
-        let mut transaction = self.begin(tree.clone())?;
-        let top = self.short_reference(&tree.head);
-        let view = View::of(self, tree);
+        let mut transaction = self.writer().begin(tree.clone())?;
+        let top = self.names().short_reference(&tree.head);
+        let view = View::of(self.names(), tree);
         let mut batch = HashMap::new();
         // Each upload's result, or `None` if it has a group of edits and its result depends on the commit.
         let mut decided = Vec::new();
@@ -186,9 +187,9 @@ impl Fs {
             let (name, occupant) = self.first_free(&scope, &wanted, upload, clash).await?;
             let path = [&above[..], &[name]].concat();
             // A database log that arrives next belongs to this upload, not to other content under the same name.
-            self.shared.arrivals.forget(&view.tree().name, &[&above[..], &[wanted]].concat());
+            self.writer().database_arrivals().forget(&view.tree().name, &[&above[..], &[wanted]].concat());
             if occupant == NameOccupant::Same {
-                self.shared.arrivals.note(&view.tree().name, &path, None);
+                self.writer().database_arrivals().note(&view.tree().name, &path, None);
             }
             let outcome = match occupant {
                 NameOccupant::Same => Some(UploadOutcome::Unchanged),
@@ -210,7 +211,7 @@ impl Fs {
         }
         empty.iter().for_each(|path| transaction.mkdir(&[&folder[..], path].concat(), true));
         let receipt = Arc::new(transaction.commit(Durability::Copies).await?);
-        let top = self.short_reference(&receipt.publication);
+        let top = self.names().short_reference(&receipt.publication);
         let mut placed = receipt.placed.iter().cloned().map(|placed| {
             let outcome = UploadOutcome::Added(receipt.clone());
             Ok(UploadPlace { reference: Some(join_path(&top, &placed?.path)), outcome })
@@ -262,14 +263,14 @@ impl Fs {
         // with it.
         let is_other = |database: &TreePath| {
             !batch.contains_key(&composed_path(database))
-                && !self.shared.arrivals.awaits_log(&view.tree().name, database)
+                && !self.writer().database_arrivals().awaits_log(&view.tree().name, database)
         };
         if let Some(database) = database_of_log(&path).filter(is_other)
             && upload.kind == ContentKind::File
             && view.link(&database).await?.is_some()
         {
-            let nodes = self.new_nodes(&view.tree().name, upload.replicas, upload.key.clone());
-            if self.are_database(&nodes, &[upload.link.cid]).await? {
+            let nodes = self.trees().new_nodes(&view.tree().name, upload.replicas, upload.key.clone());
+            if self.trees().are_database(&nodes, &[upload.link.cid]).await? {
                 return Ok(NameOccupant::Earlier);
             }
         }
@@ -281,14 +282,15 @@ impl Fs {
             return Ok(NameOccupant::Unrelated);
         }
         let mut occupants = Vec::new();
-        for version in self.currents(name).await {
+        for version in self.writer().currents(name).await {
             occupants.push(self.compare_with_version(version, upload).await?);
         }
-        if occupants.contains(&NameOccupant::Same) || self.has_unnamed(&upload.link.cid, name) {
+        if occupants.contains(&NameOccupant::Same) || self.names().has_unnamed(&upload.link.cid, name) {
             return Ok(NameOccupant::Same);
         }
         // An encrypted name stays encrypted while it is in the trash, so an unencrypted upload cannot take it.
-        let needs_key = || upload.key.is_none() && self.writable(name).versions().any(|old| old.wrapped_key.is_some());
+        let needs_key =
+            || upload.key.is_none() && self.names().writable(name).versions().any(|old| old.wrapped_key.is_some());
         Ok(match occupants[..] {
             [] if !needs_key() => NameOccupant::Nothing,
             [only] => only,
@@ -297,7 +299,7 @@ impl Fs {
     }
 
     async fn compare_with_version(&self, version: Publication, upload: &StagedUpload) -> Result<NameOccupant> {
-        let Ok(tree) = self.open_version(version) else { return Ok(NameOccupant::Unrelated) };
+        let Ok(tree) = self.names().open_version(version) else { return Ok(NameOccupant::Unrelated) };
         self.compare_upload(&tree, ChildLink { cid: tree.root(), tsize: tree.head.size }, upload).await
     }
 
@@ -310,12 +312,12 @@ impl Fs {
         if link.cid == upload.link.cid {
             return Ok(NameOccupant::Same);
         }
-        let old_nodes = self.nodes(tree);
+        let old_nodes = self.trees().nodes(tree);
         let old = match describe_root(&old_nodes, link).await {
             Err(FsError::Read(ReadError::Missing { .. })) => return Ok(NameOccupant::Earlier),
             old => old?,
         };
-        let new_nodes = self.new_nodes(&tree.name, upload.replicas, upload.key.clone());
+        let new_nodes = self.trees().new_nodes(&tree.name, upload.replicas, upload.key.clone());
         let new = describe_root(&new_nodes, upload.link).await?;
         Ok(match (old, new) {
             (DescribedLink::Entry(old), DescribedLink::Entry(new))

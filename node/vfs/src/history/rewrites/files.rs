@@ -12,9 +12,10 @@ use p2p_protocol::{
 use rand::seq::SliceRandom as _;
 
 use crate::{
-    Fs, Result,
-    history::is_scratch,
-    trees::{DraftNodes, EditableTree, TreeComparer, TreePath, roots, take_moves},
+    Result,
+    history::{History, is_scratch},
+    names::opening::EditableTree,
+    trees::{DraftNodes, TreeComparer, TreePath, roots, take_moves},
     writer::{
         side_effects::is_side_effect,
         two_way::{DescribedLink, describe_root},
@@ -43,19 +44,19 @@ pub(super) fn path_hash(path: &[String]) -> u32 {
 /// Returns the files of `old` that have different content in `new`, in random order, and stops soon after `enough`
 /// files. Content that came from one of the `merged` heads is excluded, as are unreadable files.
 pub(super) async fn rewritten_files(
-    fs: &Fs,
+    history: &History,
     old: &EditableTree,
     merged: &[EditableTree],
     new: &EditableTree,
     enough: usize,
 ) -> Vec<RewrittenFile> {
-    let mut replaced = replacements(changes(fs, old, new).await);
+    let mut replaced = replacements(changes(history, old, new).await);
     for head in merged {
-        let differing: HashSet<_> = changes(fs, head, new).await.into_iter().map(|change| change.path).collect();
+        let differing: HashSet<_> = changes(history, head, new).await.into_iter().map(|change| change.path).collect();
         replaced.retain(|change| (1..=change.path.len()).any(|end| differing.contains(&change.path[..end])));
     }
     replaced.shuffle(&mut rand::rng());
-    let [before, after] = [old, new].map(|tree| fs.nodes(tree));
+    let [before, after] = [old, new].map(|tree| history.trees().nodes(tree));
     let mut files = Vec::new();
     for batch in replaced.chunks(CONCURRENT_READS) {
         let reads: Vec<_> = batch.iter().map(|change| compare(&before, &after, change)).collect();
@@ -69,8 +70,8 @@ pub(super) async fn rewritten_files(
 
 /// Returns the changes between two trees, ignoring temporary and side-effect files. A directory that is in only one
 /// tree is not read.
-async fn changes(fs: &Fs, old: &EditableTree, new: &EditableTree) -> Vec<PathChange> {
-    let [before, after] = [old, new].map(|tree| fs.nodes(tree));
+async fn changes(history: &History, old: &EditableTree, new: &EditableTree) -> Vec<PathChange> {
+    let [before, after] = [old, new].map(|tree| history.trees().nodes(tree));
     let mut comparer = TreeComparer::new(&before, &after);
     comparer.budget = MAX_READS;
     let mut changes = Vec::new();
@@ -123,9 +124,9 @@ async fn content_id(nodes: &DraftNodes<FetchJob>, link: Option<ChildLink>) -> Op
 }
 
 /// Returns whether `version` has the new content of all these files.
-pub(super) async fn has_all(fs: &Fs, version: &Publication, files: &[&RewrittenFile]) -> Result<bool> {
-    let view = fs.view_of(version)?;
-    let nodes = fs.nodes(view.tree());
+pub(super) async fn has_all(history: &History, version: &Publication, files: &[&RewrittenFile]) -> Result<bool> {
+    let view = history.names().view_of(version)?;
+    let nodes = history.trees().nodes(view.tree());
     for file in files {
         if content_id(&nodes, view.link(&file.path).await?).await != Some(file.content) {
             return Ok(false);
@@ -135,8 +136,8 @@ pub(super) async fn has_all(fs: &Fs, version: &Publication, files: &[&RewrittenF
 }
 
 /// Counts the files of `tree` outside `.git`, and stops soon after `enough`.
-pub(super) async fn count_files(fs: &Fs, tree: &EditableTree, enough: usize) -> Result<usize> {
-    let nodes = fs.nodes(tree);
+pub(super) async fn count_files(history: &History, tree: &EditableTree, enough: usize) -> Result<usize> {
+    let nodes = history.trees().nodes(tree);
     let mut unread = vec![tree.root()];
     let mut files = 0;
     while files < enough && !unread.is_empty() {

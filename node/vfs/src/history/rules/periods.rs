@@ -1,7 +1,9 @@
 //! Decides how many versions of a name are kept, and for how long.
 
-use p2p_protocol::catalogue::{DEFAULT_KEEP, Publication, WriterKind};
+use p2p_protocol::catalogue::{DEFAULT_KEEP, Publication};
 use serde::{Deserialize, Serialize};
+
+use crate::writer::hooks::RetentionRule;
 
 pub(crate) const HOUR: u64 = 3600;
 /// How long every version is kept: one day, counted from the end of the hour in which it was replaced.
@@ -22,30 +24,6 @@ pub struct ComingVersion {
     pub contents: Vec<u64>,
     /// The numbers of this machine's versions that fall under the timed rule, ascending.
     pub timed: Vec<u64>,
-}
-
-/// The rule by which a new version drops older ones.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RetentionRule {
-    /// Keep every version for a day, then only snapshots.
-    Timed,
-    /// Keep the name's configured number of versions, plus any that the timed rule still protects.
-    Counted,
-    /// Keep exactly this many versions (0 means all) and no snapshots, as the user has just requested.
-    Exactly(u64),
-    /// Keep one version. A restic repository has its own history, and older versions would retain what `prune` removes.
-    Repository,
-}
-
-impl RetentionRule {
-    pub(crate) fn of(writer: Option<WriterKind>, is_edit: bool) -> Self {
-        match writer {
-            Some(WriterKind::Restic) => Self::Repository,
-            Some(_) => Self::Timed,
-            None if is_edit => Self::Timed,
-            None => Self::Counted,
-        }
-    }
 }
 
 pub(crate) fn is_timed(version: &Publication) -> bool {

@@ -94,7 +94,7 @@ impl View {
         entries: &mut [FsEntry],
         is_all: bool,
     ) -> Result<(), StoreError> {
-        let store = &self.fs.deps.store;
+        let store = &self.names.deps.store;
         let prefix = DATES.key(&self.tree.name, &short_hash(&directory.join("/")));
         let key = |entry: &FsEntry| Bytes::from([&prefix[..], &short_hash(&entry.name)].concat());
         let mut recorded: HashMap<_, _> =
@@ -110,9 +110,9 @@ impl View {
         if changed.is_empty() && recorded.is_empty() {
             return Ok(());
         }
-        let shared = self.fs.named(&self.tree.name);
+        let shared = self.names.named(&self.tree.name);
         let Some(line) = shared.timeline_of(&self.tree.head) else { return Ok(()) };
-        let mut older = [line.versions(), &self.fs.snapshots(line)].concat();
+        let mut older = [line.versions(), &self.names.snapshots(line)].concat();
         older.retain(|old| old.is_content() && old.version < self.tree.head.version);
         let older = examined(older);
         if is_all {
@@ -168,7 +168,7 @@ impl View {
 
     /// Returns the view of an older `version` and the root of `directory` in it, once the nodes above `path` are read.
     async fn open_older(&self, version: Publication, directory: &[String], path: &[String]) -> Option<(Self, Cid)> {
-        let view = Self::of(&self.fs, self.fs.open_version(version).ok()?);
+        let view = Self::of(&self.names, self.names.open_version(version).ok()?);
         let read = async {
             view.link(path).await?;
             view.link(directory).await
@@ -188,11 +188,11 @@ impl View {
         let paths =
             folders.take(PREFETCHED_FOLDERS).map(|folder| [directory, std::slice::from_ref(&folder.name)].concat());
         let paths = Vec::from_iter(paths);
-        if paths.is_empty() || self.fs.deps.fetch.read_cache().is_none() {
+        if paths.is_empty() || self.names.deps.fetch.read_cache().is_none() {
             return;
         }
-        let trees = older.iter().filter_map(|version| self.fs.open_version(version.clone()).ok());
-        let views = Vec::from_iter(trees.map(|tree| Self::of(&self.fs, tree)));
+        let trees = older.iter().filter_map(|version| self.names.open_version(version.clone()).ok());
+        let views = Vec::from_iter(trees.map(|tree| Self::of(&self.names, tree)));
         let source = self.source.clone();
         let prefetch = async move {
             let roots_in = async |view: &Self| {
@@ -207,6 +207,6 @@ impl View {
             let reads = roots.into_iter().map(|cid| source.sized_chunk(source.stored_cid(cid), FOLDER_BYTES).map(drop));
             join_all(reads).await;
         };
-        drop(self.fs.deps.tasks.task(timeout(OLD_VERSION_TIMEOUT, prefetch).map(drop)));
+        drop(self.names.deps.tasks.task(timeout(OLD_VERSION_TIMEOUT, prefetch).map(drop)));
     }
 }

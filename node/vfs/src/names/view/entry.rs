@@ -10,16 +10,17 @@ use p2p_node_content::{
     export::ExportError,
     ingest::MAX_INLINE_BYTES,
     inspect::{ReadError, ResolvedNode, dag_error, fetch_error},
+    walk::TreeWalker,
 };
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
-    Chunk, Cid, Codec,
+    Chunk, Codec,
     catalogue::ContentKind,
     dag::{ChildLink, DagLink, DagNode, FileAnnotation, decode},
 };
 
 use super::View;
-use crate::{Fs, Result, trees::TreePath};
+use crate::{Result, names::Names, trees::TreePath};
 
 /// Maximum number of root chunks that a listing reads concurrently.
 const CONCURRENT_READS: usize = 64;
@@ -133,14 +134,14 @@ impl View {
         FsEntry::read(self.source.clone(), name, link, is_unstored, self.published()).await
     }
 
-    /// Returns the [content id](Fs::content_id) of `file`, which was staged for this name.
+    /// Returns the [content id](Names::content_id) of the file at `link`, which was staged for this name.
     ///
     /// # Errors
     /// Fails if its root cannot be read.
     #[boxed]
-    pub async fn content_of(&self, file: &crate::writer::transaction::StagedFile) -> Result<p2p_protocol::Cid> {
-        let link = ChildLink { cid: file.link.cid, tsize: file.link.tsize };
-        self.fs.content_id(&self.describe(String::new(), link).await?).await
+    pub async fn content_of(&self, link: DagLink) -> Result<p2p_protocol::Cid> {
+        let link = ChildLink { cid: link.cid, tsize: link.tsize };
+        self.names.content_id(&self.describe(String::new(), link).await?).await
     }
 }
 
@@ -157,7 +158,13 @@ impl FsEntry {
             .map_err(|why| dag_error(&self.name, why))
     }
 
-    async fn read(source: FetchJob, name: String, link: ChildLink, is_unstored: bool, published: i64) -> Result<Self> {
+    pub(crate) async fn read(
+        source: FetchJob,
+        name: String,
+        link: ChildLink,
+        is_unstored: bool,
+        published: i64,
+    ) -> Result<Self> {
         if is_unstored || link.cid.codec == Codec::Raw {
             let mut entry = Self::of_root(source, name, link, None, published)?;
             if is_unstored {
@@ -204,14 +211,9 @@ impl FsEntry {
     }
 }
 
-impl Fs {
-    /// Describes unencrypted content given only its CID. Fails if it cannot be read.
-    #[boxed]
-    pub async fn entry_of(&self, cid: Cid) -> Result<FsEntry> {
-        let found = self.resolve(&cid.to_string(), false).await?;
-        FsEntry::read(found.source, found.label, ChildLink { cid, tsize: found.chunk.len() as u64 }, false, 0).await
-    }
+pub(crate) type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
 
+impl Names {
     /// Returns the first `length` bytes of a large file **unverified**, if this machine stores them unencrypted. This
     /// avoids reading a whole chunk for a hint, such as the date of a photo.
     #[boxed]
@@ -256,5 +258,21 @@ impl Fs {
         length: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ExportError>>, ExportError> {
         self.deps.export.read(file.resolve().await?, &file.name, offset, Some(length))
+    }
+
+    /// Returns the walker through which everything that reads a tree prefetches it.
+    pub fn walker(&self) -> &TreeWalker {
+        &self.deps.inspect.walker
+    }
+
+    /// Streams a resolved file from `offset`, for `length` bytes or to its end. Fails if it is not a file.
+    pub fn read(
+        &self,
+        file: ResolvedNode,
+        reference: &str,
+        offset: u64,
+        length: Option<u64>,
+    ) -> Result<ByteStream, ExportError> {
+        self.deps.export.read(file, reference, offset, length)
     }
 }

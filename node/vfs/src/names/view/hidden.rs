@@ -26,7 +26,12 @@ use p2p_protocol::{
 use tokio::time::timeout;
 
 use super::{View, ViewedEntry};
-use crate::{Fs, Result, error::FsError, names::claim::SyncedSource, trees::join_path};
+use crate::{
+    Result,
+    error::FsError,
+    names::{Names, claim::SyncedSource},
+    trees::join_path,
+};
 
 /// Time limit for counting the entries that a link omits. The user is waiting for the link.
 const COUNT_TIME: Duration = Duration::from_secs(2);
@@ -62,14 +67,14 @@ impl View {
             return Ok(None);
         };
         let unavailable = |_| FsError::Unavailable(place.to_owned());
-        let pieces = self.fs.open(&file, 0, MAX_PATTERN_BYTES + 1).await.map_err(unavailable)?;
+        let pieces = self.names.open(&file, 0, MAX_PATTERN_BYTES + 1).await.map_err(unavailable)?;
         let bytes = pieces.try_collect::<Vec<_>>().await.map_err(unavailable)?.concat();
         // It is unknown what an unusable file was meant to exclude.
         Ok(Some(PatternList::decode(&bytes).unwrap_or_else(|_| "*".to_owned())))
     }
 }
 
-impl Fs {
+impl Names {
     /// Returns the exclude patterns of this machine's synced folder `name`, relative to the folder.
     ///
     /// # Errors
@@ -99,7 +104,7 @@ pub struct OmittedEntries {
 
 impl ViewedEntry {
     /// Returns this entry as a share link shows it. The entry itself is visible even if it is hidden or excluded.
-    /// `of_machine` are lists of the sharing machine's [patterns](Fs::synced_patterns).
+    /// `of_machine` are lists of the sharing machine's [patterns](Names::synced_patterns).
     ///
     /// # Errors
     /// Fails if the version's patterns are unavailable.
@@ -109,7 +114,7 @@ impl ViewedEntry {
             return Ok(self);
         }
         let tree = self.view.tree();
-        let given = PatternList::given(&self.view.fs.stored_patterns(&tree.head).await?, Path::new(&tree.name));
+        let given = PatternList::given(&self.view.names.stored_patterns(&tree.head).await?, Path::new(&tree.name));
         let mut hiding = Some(HidingRules {
             stored: vec![(0, given.into())],
             of_machine: of_machine.iter().map(|list| PatternList::given(list, Path::new(&tree.name))).collect(),
@@ -131,7 +136,7 @@ impl ViewedEntry {
     pub(super) async fn with_own_patterns(mut self) -> Result<Self> {
         let Some(hiding) = self.hiding.as_mut().filter(|_| self.entry.is_directory()) else { return Ok(self) };
         // A view of its own keeps a walk from caching every directory.
-        let own = View::at(&self.view.fs, self.entry.link.cid, self.view.tree().clone());
+        let own = View::at(&self.view.names, self.entry.link.cid, self.view.tree().clone());
         let place = join_path(&own.tree().name, &self.path);
         let Some(text) = own.pattern_text(PATTERN_FILE, &place).await? else { return Ok(self) };
         let mut included = HashMap::new();
@@ -183,7 +188,7 @@ impl ViewedEntry {
         let mut omitted = OmittedEntries::default();
         let mut example_depth = usize::MAX;
         let walk = async {
-            let mut visits = self.view.fs.walker().entries(vec![self.walk_top(SearchedFolder::new(self.clone()))]);
+            let mut visits = self.view.names.walker().entries(vec![self.walk_top(SearchedFolder::new(self.clone()))]);
             while let Some(visit) = visits.try_next().await? {
                 let folder = visit.entry?;
                 let Some((count, first)) = folder.hidden.get() else { continue };

@@ -2,7 +2,7 @@
 //! up.
 
 use p2p_node_content::{
-    inspect::{ReadError, ResolvedNode, entries_in_parallel, file_name},
+    inspect::{ResolvedNode, entries_in_parallel, file_name},
     walk::entries::WalkTop,
 };
 use p2p_node_util::boxed;
@@ -14,9 +14,10 @@ use p2p_protocol::{
 
 use super::{FsEntry, View, hidden::HidingRules};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    trees::{EditableTree, TreePath, join_path},
+    names::{Names, opening::EditableTree},
+    trees::{TreePath, join_path},
 };
 
 /// A file, directory or symbolic link of a published version.
@@ -32,39 +33,12 @@ pub struct ViewedEntry {
     pub(super) hiding: Option<HidingRules>,
 }
 
-impl Fs {
-    /// Returns what a reference denotes in a name or in unnamed content. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if it is unknown, ambiguous or unavailable, or if its key is missing.
-    #[boxed]
-    pub async fn view_entry(&self, reference: &str) -> Result<ViewedEntry> {
-        self.prepare_read(reference, false).await?;
-        let reference = &self.deps.inspect.disambiguate(&self.past().readable_reference(reference).await).await?;
-        let (version, path) = match self.find_after_catalogue_sync(reference, || self.find_version(reference)).await {
-            Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => {
-                let found = self.deps.inspect.resolve(reference).await?;
-                let root = found.roots[0];
-                (self.version_with_root(&root).ok_or(ReadError::UnknownRoot(root))?, found.path)
-            }
-            found => found?,
-        };
-        self.view_in(version, path).await
-    }
-
+impl Names {
     /// Returns a version that has this root, is not encrypted, and is not in the trash.
     pub(crate) fn version_with_root(&self, root: &Cid) -> Option<Publication> {
         let is_readable =
             |version: &Publication| version.kind != ContentKind::Sealed && self.current_of(version).is_some();
         self.deps.catalogue.by_root(root).into_iter().find(is_readable)
-    }
-
-    /// Like [`open_version`](Self::open_version), but also accepts unnamed content.
-    pub(crate) fn open_content(&self, version: Publication) -> Result<EditableTree> {
-        match version.name {
-            Some(_) => self.open_version(version),
-            None => Ok(EditableTree { name: version.label.clone(), head: version, key: None }),
-        }
     }
 
     /// Returns what is at `path` in a version.
@@ -107,7 +81,7 @@ impl ViewedEntry {
     #[boxed]
     pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
         let directory = self.entry.resolve().await?;
-        let entries = entries_in_parallel(&directory, &self.view.fs.deps.tasks).await?;
+        let entries = entries_in_parallel(&directory, &self.view.names.deps.tasks).await?;
         let (visible, _) = self.split_hidden(entries).await?;
         Ok(visible.into_iter().map(|entry| (entry.name, ChildLink { cid: entry.cid, tsize: entry.tsize })).collect())
     }
@@ -144,15 +118,15 @@ impl ViewedEntry {
 
     /// Returns the error with which a command would refuse to change this entry, or `None` if it can be changed.
     pub fn refusal(&self) -> Option<FsError> {
-        let View { fs, tree, .. } = &self.view;
-        match fs.follow(&tree.head) {
+        let View { names, tree, .. } = &self.view;
+        match names.follow(&tree.head) {
             Err(why) => Some(why),
             Ok(head) if head.root != tree.head.root => {
-                Some(FsError::OldVersion { reference: fs.numbered_reference(&tree.head), newest: tree.name.clone() })
+                Some(FsError::OldVersion { reference: names.numbered_reference(&tree.head), newest: tree.name.clone() })
             }
             // A two-way name accepts every command, and replaces an outdated key automatically.
             Ok(head) if head.lineage.has_state => None,
-            Ok(head) => fs.begin(EditableTree { head, ..(**tree).clone() }).err(),
+            Ok(head) => names.check_editable(&EditableTree { head, ..(**tree).clone() }).err(),
         }
     }
 }

@@ -12,7 +12,8 @@ use p2p_protocol::{
 use super::{FsEntry, View};
 use crate::{
     Result,
-    trees::{TreePath, attribute_root, composed_path, fetch_node},
+    names::opening::attribute_root,
+    trees::{TreePath, composed_path, fetch_node},
 };
 
 const CONCURRENT_READS: usize = 64;
@@ -65,7 +66,7 @@ impl View {
     }
 
     fn attribute_view(&self) -> Option<Self> {
-        let open = || Some(Self::at(&self.fs, attribute_root(&self.tree.head)?, (*self.tree).clone()));
+        let open = || Some(Self::at(&self.names, attribute_root(&self.tree.head)?, (*self.tree).clone()));
         let cached = self.attributes.get_or_init(open).clone()?;
         let view = if cached.is_crowded() { open()? } else { cached };
         Some(Self { source: self.source.clone(), ..view })

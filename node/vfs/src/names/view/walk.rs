@@ -13,7 +13,7 @@ use p2p_protocol::{
 };
 
 use super::{FsEntry, ViewedEntry};
-use crate::{Fs, Result, error::FsError};
+use crate::{Result, error::FsError, names::Names};
 
 /// A file, directory or symbolic link with its owner, hard links and extended attributes. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct WalkedEntry {
     pub lost_attributes: Option<FsError>,
 }
 
-impl Fs {
+impl Names {
     /// Returns the root entry of a version. Fails if it cannot be read, or if its key is missing.
     #[boxed]
     pub async fn walk(&self, version: Publication) -> Result<WalkedEntry> {

@@ -6,8 +6,11 @@ use p2p_protocol::{
     dag::{ChildLink, DagLink, DagNode, FileAnnotation, decode, notable_mode},
 };
 
-use super::{DraftNodes, TreeDraft};
-use crate::{Result, error::FsError};
+use crate::{
+    Result,
+    error::FsError,
+    trees::{DraftNodes, TreeDraft},
+};
 
 impl<S: ChunkSource> DraftNodes<S> {
     /// Returns the link to a root that has the content of `link` and this `mode`. Returns `link` itself if it is not a

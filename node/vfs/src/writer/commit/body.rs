@@ -18,11 +18,13 @@ use p2p_protocol::{
     seal::{ContentKey, RootKey},
 };
 
-use super::{CopyWait, NewVersion, VersionRemark};
+use super::{NewVersion, VersionRemark};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    trees::{DraftNodes, EditableTree, StoredTree, TreeRoots, submit_all},
+    names::opening::EditableTree,
+    trees::{CopyWait, DraftNodes, OpenTree, StoredTree, TreeRoots, submit_all},
+    writer::Writer,
 };
 
 /// Describes the version that a commit will create.
@@ -63,8 +65,8 @@ pub(crate) enum BaseTrust {
 
 impl BaseTrust {
     /// Decides how far a new version with `replicas` copies can trust `base`, without asking any peer.
-    pub(crate) fn of(fs: &Fs, base: &Publication, replicas: u8) -> Self {
-        let live = fs.deps.catalogue.version(&base.publisher, &base.key(), base.version);
+    pub(crate) fn of(writer: &Writer, base: &Publication, replicas: u8) -> Self {
+        let live = writer.deps.catalogue.version(&base.publisher, &base.key(), base.version);
         let is_live = live.is_some_and(|live| live.root == base.root);
         if is_live && base.replicas >= replicas && !base.terms().is_uncopied { Self::Trusted } else { Self::Untrusted }
     }
@@ -72,7 +74,7 @@ impl BaseTrust {
 
 /// One attempt to commit a version. Dropping it publishes nothing.
 pub(crate) struct VersionCommit<'a> {
-    fs: &'a Fs,
+    writer: &'a Writer,
     target: CommitTarget,
     /// The base version. Only chunks of the new tree that are not in the base are examined.
     base: Option<(&'a EditableTree, BaseTrust)>,
@@ -84,22 +86,22 @@ pub(crate) struct VersionCommit<'a> {
 }
 
 impl<'a> VersionCommit<'a> {
-    pub(crate) fn new(fs: &'a Fs, target: CommitTarget) -> Self {
-        Self { fs, target, base: None, sent: None, resent: Vec::new(), incomplete: None }
+    pub(crate) fn new(writer: &'a Writer, target: CommitTarget) -> Self {
+        Self { writer, target, base: None, sent: None, resent: Vec::new(), incomplete: None }
     }
 
     /// Skips re-sending the chunks of `base` where that is safe. `base` must have the same content key as the target.
     pub(crate) async fn build_on(&mut self, base: &'a EditableTree) -> Result<BaseTrust> {
-        let mut trust = BaseTrust::of(self.fs, &base.head, self.target.replicas);
+        let mut trust = BaseTrust::of(self.writer, &base.head, self.target.replicas);
         // An edit cannot do without its base, and must work offline. A later rebase detects any freed chunks.
         if self.target.edited_head().is_none() {
             if trust == BaseTrust::Untrusted {
                 return Ok(trust);
             }
             if self.may_be_freed(base).await {
-                if self.fs.deps.locate.reachable() == 0 {
+                if self.writer.deps.locate.reachable() == 0 {
                     // With no peer reachable, publish only if this machine holds every chunk of the base.
-                    self.fs.renew(&base.head, |_| true).await?;
+                    self.writer.names().renew(&base.head, |_| true).await?;
                 } else {
                     trust = BaseTrust::Unconfirmed;
                 }
@@ -111,8 +113,8 @@ impl<'a> VersionCommit<'a> {
 
     /// Returns whether the publisher of `base` may have dropped it long ago without this machine knowing.
     async fn may_be_freed(&self, base: &EditableTree) -> bool {
-        let deps = &self.fs.deps;
-        if base.head.publisher == self.fs.local() {
+        let deps = &self.writer.deps;
+        if base.head.publisher == self.writer.names().local() {
             return false;
         }
         if !self.target.wait.local {
@@ -126,10 +128,10 @@ impl<'a> VersionCommit<'a> {
     /// enough copies, that content is not confirmed again.
     pub(crate) fn rely_on(&mut self, sent: SentCopies) {
         let awaited = if self.target.wait.leaves_slow { QUICK_COPIES } else { u8::MAX };
-        let locate = &self.fs.deps.locate;
+        let locate = &self.writer.deps.locate;
         let quorum = self.target.wait.replication(self.target.replicas).quorum(locate);
         let possible = locate.seen().min(quorum.min(awaited).into());
-        if sent.is_recent(self.fs.deps.grace_period) && usize::from(sent.copies) >= possible {
+        if sent.is_recent(self.writer.deps.grace_period) && usize::from(sent.copies) >= possible {
             self.sent = Some(sent);
         }
     }
@@ -147,18 +149,19 @@ impl<'a> VersionCommit<'a> {
         kind: ContentKind,
     ) -> Result<(PublicationDraft, ReplicationReport)> {
         let CommitTarget { replicas, wait, .. } = self.target;
-        let job = self.fs.begin_job(wait.replication(replicas)).await?;
+        let job = self.writer.trees().begin_job(wait.replication(replicas)).await?;
         submit_all(std::mem::take(&mut self.resent), &job).await?;
         if let Some(sent) = self.sent {
             job.assume_copies(sent.copies);
         }
-        let base = self.base.map(|(base, _)| base);
-        let stored = self.fs.store_tree(nodes, base, roots, (&job, self.sent.is_some())).await?;
+        let base = self.base.map(|(base, _)| base as &dyn OpenTree);
+        self.writer.lend_reserve(&nodes.name, &job).await;
+        let stored = self.writer.trees().store_tree(nodes, base, roots, (&job, self.sent.is_some())).await?;
         if let Some((base, BaseTrust::Untrusted)) = self.base
             && !wait.local
         {
             // Report a failure without failing the commit: a lost file must not block edits of other files.
-            self.incomplete = self.fs.renew(&base.head, |_| true).await.err();
+            self.incomplete = self.writer.names().renew(&base.head, |_| true).await.err();
         }
         let report = job.finish().await?;
         tracing::debug!(has_base = base.is_some(), is_sent = self.sent.is_some(), "stored the version");
@@ -189,7 +192,7 @@ impl<'a> VersionCommit<'a> {
             // Named content stores its wrapped key, so that all members can read it. Unnamed content needs the key
             // printed for the user.
             if name.is_some() {
-                draft.wrapped_key = self.fs.wrap_key(&RootKey { codec: roots.content.codec, key });
+                draft.wrapped_key = self.writer.trees().wrap_key(&RootKey { codec: roots.content.codec, key });
             }
         }
         if let Some(head) = self.target.edited_head() {
@@ -205,14 +208,14 @@ impl<'a> VersionCommit<'a> {
     /// content was sent too long ago. The commit can then be retried.
     pub(crate) fn check_current(&self) -> Result<()> {
         let is_overtaken = match self.target.edited_head() {
-            Some(head) => self.fs.follow(head)?.root != head.root,
+            Some(head) => self.writer.names().follow(head)?.root != head.root,
             None => false,
         };
         let is_base_dropped = match self.base {
             None | Some((_, BaseTrust::Untrusted)) => false,
-            Some((base, _)) => BaseTrust::of(self.fs, &base.head, self.target.replicas) == BaseTrust::Untrusted,
+            Some((base, _)) => BaseTrust::of(self.writer, &base.head, self.target.replicas) == BaseTrust::Untrusted,
         };
-        let has_expired = self.sent.is_some_and(|sent| !sent.is_recent(self.fs.deps.grace_period));
+        let has_expired = self.sent.is_some_and(|sent| !sent.is_recent(self.writer.deps.grace_period));
         if is_overtaken || is_base_dropped || has_expired {
             return Err(PublishError::Outdated(self.target.name.clone().unwrap_or_default()).into());
         }
@@ -234,7 +237,7 @@ impl<'a> VersionCommit<'a> {
             is_provisional: !is_fresh,
             ..VersionTerms::default()
         };
-        Ok(NewVersion { draft, writer, terms })
+        Ok(NewVersion { draft, writer, terms, replaced: None })
     }
 
     /// Returns what the user should know about the version's copies.

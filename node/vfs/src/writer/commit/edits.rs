@@ -2,7 +2,7 @@
 //!
 //! Commands that are queued for the same name are batched into one version.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use p2p_node_cluster::{
     copies::fetch::FetchJob,
@@ -11,23 +11,32 @@ use p2p_node_cluster::{
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms, WriterKind};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 
-use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
+use super::{CommitTarget, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::{
         claim::{LOCK_CLAIM, LateWrites},
+        opening::EditableTree,
         view::View,
     },
-    trees::{DraftNodes, EditableTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
+    trees::{
+        CopyWait, DraftNodes, OpenTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff,
+    },
     writer::{
+        Writer,
         database_edits::keep_databases_whole,
+        hooks::ReplacedFiles,
         side_effects::has_only_side_effects,
         volume::{Publisher, Volume},
     },
 };
+
+/// How long the holder of one name's lock waits for another name's lock. Two names that were swapped could otherwise
+/// deadlock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum commit attempts while others keep changing the name. Each failure means that another commit succeeded.
 const MAX_ATTEMPTS: usize = 16;
@@ -48,8 +57,14 @@ pub(crate) struct CommandOrigin<'a> {
 pub(crate) enum EditSource<'a> {
     /// A command that waits for its answer.
     Command(CommandOrigin<'a>),
-    /// The journal, whose writer was checked when the writes were acknowledged, and the label of the writing device.
-    Journal(SoleWriter, Option<&'a str>),
+    /// The journal, whose writer was checked when the writes were acknowledged.
+    Journal {
+        writer: SoleWriter,
+        /// The label of the writing device.
+        device: Option<&'a str>,
+        /// The files of other writers that the writes replace.
+        replaced: Option<&'a ReplacedFiles>,
+    },
     /// A version published by this machine whose changes the head lacks.
     Rebase(&'a Publication),
 }
@@ -57,18 +72,18 @@ pub(crate) enum EditSource<'a> {
 impl<'a> EditSource<'a> {
     /// Fails if a journalled write could not be tried because its directory cannot be read for now. It must then stay
     /// in the journal, rather than count as one that no longer applies.
-    pub(crate) fn check_tried(self, fs: &Fs, placed: &[Result<Placed>]) -> Result<()> {
-        let is_untried = |why: &&FsError| why.is_temporary() && !fs.is_lost(why);
+    pub(crate) fn check_tried(self, writer: &Writer, placed: &[Result<Placed>]) -> Result<()> {
+        let is_untried = |why: &&FsError| why.is_temporary() && !writer.trees().is_lost(why);
         let mut failures = placed.iter().filter_map(|placed| placed.as_ref().err());
         match (self, failures.find(is_untried)) {
-            (Self::Journal(..), Some(why)) => Err(why.clone()),
+            (Self::Journal { .. }, Some(why)) => Err(why.clone()),
             _ => Ok(()),
         }
     }
 
     pub(crate) fn device(self) -> Option<&'a str> {
         match self {
-            Self::Command(CommandOrigin { device, .. }) | Self::Journal(_, device) => device,
+            Self::Command(CommandOrigin { device, .. }) | Self::Journal { device, .. } => device,
             Self::Rebase(_) => None,
         }
     }
@@ -76,7 +91,7 @@ impl<'a> EditSource<'a> {
     fn is_restore(self) -> bool {
         match self {
             Self::Command(origin) => origin.is_restore,
-            Self::Journal(..) => false,
+            Self::Journal { .. } => false,
             Self::Rebase(own) => own.terms().is_restore,
         }
     }
@@ -86,7 +101,7 @@ impl<'a> EditSource<'a> {
     fn writer(self, late: Option<LateWrites>) -> Option<SoleWriter> {
         match self {
             Self::Command(_) => None,
-            Self::Journal(writer, _) => Some(writer),
+            Self::Journal { writer, .. } => Some(writer),
             Self::Rebase(own) => {
                 own.lineage.writer.or(late.filter(|late| late.root == Some(own.root)).map(|late| late.last))
             }
@@ -104,7 +119,7 @@ impl<'a> EditSource<'a> {
     ) -> Vec<Vec<TreeEdit>> {
         match self {
             Self::Command(_) => keep_databases_whole(view, nodes, groups, admitted).await,
-            Self::Journal(..) | Self::Rebase(_) => groups.to_vec(),
+            Self::Journal { .. } | Self::Rebase(_) => groups.to_vec(),
         }
     }
 
@@ -114,7 +129,17 @@ impl<'a> EditSource<'a> {
         // Reset the sequence number, which is a timestamp: it would mark the new name's own journal as published.
         let writer = writer.map(|writer| SoleWriter { sequence: writer.sequence.min(1), ..writer });
         let origin = CommandOrigin { device: self.device(), is_restore: self.is_restore() };
-        writer.map_or(Self::Command(origin), |writer| Self::Journal(writer, self.device()))
+        let replaced = if let Self::Journal { replaced, .. } = self { replaced } else { None };
+        writer.map_or(Self::Command(origin), |writer| Self::Journal { writer, device: self.device(), replaced })
+    }
+
+    /// Returns the files that the trash must keep when these edits change `tree`. A command needs its `changes`.
+    pub(crate) fn replaced(self, tree: &EditableTree, changes: &[PathChange]) -> Option<ReplacedFiles> {
+        match self {
+            Self::Command(_) => Some(ReplacedFiles { tree: tree.clone(), entries: deleted(changes) }),
+            Self::Journal { replaced, .. } => replaced.cloned(),
+            Self::Rebase(_) => None,
+        }
     }
 }
 
@@ -152,7 +177,7 @@ impl Volume {
                 return Err(FsError::Busy);
             }
             if queue.is_empty() {
-                drop(self.fs.deps.tasks.task(self.clone().run_queue()));
+                drop(self.writer.deps.tasks.task(self.clone().run_queue()));
             }
             let device = origin.device.map(str::to_owned);
             queue.push(QueuedEdits { tree, groups, wait, device, is_restore: origin.is_restore, reply });
@@ -170,7 +195,13 @@ impl Volume {
         }
         while let Some(first) = waiting.first() {
             let kind = |of: &QueuedEdits| {
-                (of.wait, of.device.clone(), of.is_restore, of.tree.content_key(), self.fs.follow(&of.tree.head).ok())
+                (
+                    of.wait,
+                    of.device.clone(),
+                    of.is_restore,
+                    of.tree.content_key(),
+                    self.writer.names().follow(&of.tree.head).ok(),
+                )
             };
             let shared = kind(first);
             let mut batch = vec![waiting.remove(0)];
@@ -207,7 +238,7 @@ impl Volume {
         source: EditSource<'_>,
     ) -> Result<Receipt> {
         for _ in 0..MAX_ATTEMPTS {
-            let tree = self.fs.open_version(self.fs.follow(&seen.head)?)?;
+            let tree = self.writer.names().open_version(self.writer.names().follow(&seen.head)?)?;
             if tree.content_key() != seen.content_key() {
                 break;
             }
@@ -232,21 +263,29 @@ impl Volume {
                 match edit {
                     TreeEdit::Expect { .. } => {}
                     // A removal encrypts no new content, so it is safe even with an old key and needs no key check.
-                    TreeEdit::Remove { path } => self.fs.check_removal(&tree.head, path).await?,
-                    _ => self.fs.check_claim(&tree.head, None).and_then(|()| self.fs.check_key(tree))?,
+                    TreeEdit::Remove { path } => self.writer.names().check_removal(&tree.head, path).await?,
+                    _ => self
+                        .writer
+                        .names()
+                        .check_claim(&tree.head, None)
+                        .and_then(|()| self.writer.names().check_key(tree))?,
                 }
             }
             return Ok(());
         }
         let kind = source.writer(late).map(|writer| writer.kind);
-        if self.fs.takes_late_writes(&tree.head, kind) { Ok(()) } else { self.fs.check_claim(&tree.head, kind) }
+        if self.writer.names().takes_late_writes(&tree.head, kind) {
+            Ok(())
+        } else {
+            self.writer.names().check_claim(&tree.head, kind)
+        }
     }
 
     /// Returns whether the edits of `source` are [`LateWrites`] for `head`.
     async fn are_late(&self, publisher: &mut Publisher, head: &Publication, source: EditSource<'_>) -> bool {
         let Some(writer) = source.writer(publisher.late) else { return false };
         let is_known = publisher.late.is_some_and(|late| writer.sequence <= late.last.sequence);
-        if is_known || !self.fs.has_lost_claim(head, writer) {
+        if is_known || !self.writer.names().has_lost_claim(head, writer) {
             return is_known;
         }
         // Mark the rest of the journal as late too. It will be applied to a head published by this machine, where the
@@ -264,54 +303,56 @@ impl Volume {
         wait: CopyWait,
         source: EditSource<'_>,
     ) -> Result<Receipt> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         let mut admitted = Vec::new();
         for group in groups {
             admitted.push(self.admit(&tree, group, source, publisher.late).await.map(|()| Placed::default()));
         }
         if source.device().is_some() {
-            fs.past().note_device_files(&tree.name).await?;
+            writer.note_device_files(&tree.name).await?;
         }
-        if fs.is_in_two_way(&tree.head) {
+        if writer.is_in_two_way(&tree.head) {
             return self.edit_two_way(publisher, &tree, (groups, admitted), wait, source).await;
         }
-        let groups = &source.extend(&View::of(fs, tree.clone()), &fs.nodes(&tree), groups, &mut admitted).await;
-        let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
-        source.check_tried(fs, &placed)?;
-        let is_journalled = matches!(source, EditSource::Journal(..));
+        let groups = &source
+            .extend(&View::of(writer.names(), tree.clone()), &writer.trees().nodes(&tree), groups, &mut admitted)
+            .await;
+        let (nodes, root, placed) = apply_groups(&writer.trees().nodes(&tree), tree.root(), groups, admitted).await?;
+        source.check_tried(writer, &placed)?;
+        let is_journalled = matches!(source, EditSource::Journal { .. });
         let (nodes, attributes) =
-            fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed, is_journalled).await?;
+            writer.trees().edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed, is_journalled).await?;
         let roots = TreeRoots { content: root, attributes };
         let head = Box::new(tree.head.clone());
-        let (writer, parent) = match source {
-            EditSource::Command(_) => (fs.own_claim(&head), VersionParent::Edit(head)),
-            EditSource::Journal(writer, _) => {
-                let claim = fs.own_claim(&head);
-                let is_looking = writer.kind == WriterKind::Drive
+        let (sole_writer, parent) = match source {
+            EditSource::Command(_) => (writer.names().own_claim(&head), VersionParent::Edit(head)),
+            EditSource::Journal { writer: author, .. } => {
+                let claim = writer.names().own_claim(&head);
+                let is_looking = author.kind == WriterKind::Drive
                     && claim.is_none_or(|claim| claim == LOCK_CLAIM)
                     && groups.iter().all(|group| has_only_side_effects(group));
                 // A version with only side-effect files does not record its last write. Replaying such writes after a
                 // crash is harmless.
-                (if is_looking { claim } else { Some(writer) }, VersionParent::Edit(head))
+                (if is_looking { claim } else { Some(author) }, VersionParent::Edit(head))
             }
             // If a change could not be applied, the original version must remain a conflicting head.
             EditSource::Rebase(own) if placed.iter().any(Result::is_err) => {
-                (own.lineage.writer.or(fs.own_claim(&head)), VersionParent::Edit(head))
+                (own.lineage.writer.or(writer.names().own_claim(&head)), VersionParent::Edit(head))
             }
             EditSource::Rebase(own) => {
-                let writer = own.lineage.writer.or(fs.own_claim(&head));
-                (writer, VersionParent::Rebase { onto: head, own: Box::new(own.clone()) })
+                let claim = own.lineage.writer.or(writer.names().own_claim(&head));
+                (claim, VersionParent::Rebase { onto: head, own: Box::new(own.clone()) })
             }
         };
         let is_late = self.are_late(publisher, &tree.head, source).await;
         // A version of late writes does not record its last write either. Writes replayed after a crash either apply
         // again or are saved under another name.
-        let writer = if is_late { fs.own_claim(&tree.head) } else { writer };
+        let sole_writer = if is_late { writer.names().own_claim(&tree.head) } else { sole_writer };
         let is_unchanged = roots == tree.roots() && matches!(parent, VersionParent::Edit(_));
-        let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, wait));
+        let mut commit = VersionCommit::new(writer, CommitTarget::editing(&tree, parent, wait));
         let mut receipt = Receipt { before: Some(tree.head.clone()), placed, ..Receipt::of(tree.head.clone()) };
         if is_unchanged {
-            let job = fs.begin_job(wait.replication(tree.head.replicas)).await?;
+            let job = writer.trees().begin_job(wait.replication(tree.head.replicas)).await?;
             if receipt.placed.iter().any(Result::is_ok) {
                 confirm_root(&nodes, root, &job).await?;
             }
@@ -326,21 +367,21 @@ impl Volume {
         // Ask for newer versions as late as possible, which minimises the window for a concurrent edit of the same
         // version.
         let is_fresh = self.ask_peers(wait).await;
-        let mut new = commit.finish(draft, writer, is_fresh)?;
+        let mut new = commit.finish(draft, sole_writer, is_fresh)?;
         new.terms.is_restore = source.is_restore();
         let is_command = matches!(source, EditSource::Command(_));
         let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
-        if is_command {
-            fs.past().keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
-        }
+        new.replaced = source.replaced(&tree, changes.as_deref().unwrap_or_default());
         let publication = self.publish_edit(publisher, &tree.head, new, changes).await?;
         if is_late && let Some(late) = &mut publisher.late {
             late.root = Some(publication.root);
         }
-        fs.baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
+        writer.names().baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
 
         receipt.remarks.extend(commit.remark());
-        receipt.remarks.extend(fs.others(&publication).into_iter().take(1).map(Box::new).map(VersionRemark::Conflict));
+        receipt
+            .remarks
+            .extend(writer.names().others(&publication).into_iter().take(1).map(Box::new).map(VersionRemark::Conflict));
         Ok(Receipt { publication, report: Some(report), ..receipt })
     }
 
@@ -352,32 +393,50 @@ impl Volume {
             self.publish_earlier_writes(&mut publisher).await?;
         }
         let is_provisional = !self.ask_peers(CopyWait::default()).await;
-        let head = self.fs.follow(seen)?;
+        let head = self.writer.names().follow(seen)?;
         let kind = writer.map(|writer| writer.kind);
         if kind.is_some() {
-            self.fs.check_claim(&head, kind)?;
+            self.writer.names().check_claim(&head, kind)?;
         }
-        let is_so =
-            if kind.is_none() { !self.fs.is_restored_repository(&head) } else { head.publisher == self.fs.local() };
-        if head.writer_kind() == kind && is_so || self.fs.is_in_two_way(&head) {
+        let is_so = if kind.is_none() {
+            !self.writer.names().is_restored_repository(&head)
+        } else {
+            head.publisher == self.writer.names().local()
+        };
+        if head.writer_kind() == kind && is_so || self.writer.is_in_two_way(&head) {
             return Ok(Receipt::of(head));
         }
         let parent = VersionParent::Edit(Box::new(head.clone()));
         let draft = PublicationDraft { parent, ..PublicationDraft::repeating(&head, 0) };
         let terms = VersionTerms { is_edit: true, is_provisional, is_restore: false, ..head.terms() };
-        let new = NewVersion { draft, writer, terms };
+        let new = NewVersion { draft, writer, terms, replaced: None };
         Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
     }
 
     /// Asks the peers for newer versions. Returns `true` if a quorum answered, so that no version can have been missed.
     async fn ask_peers(&self, wait: CopyWait) -> bool {
-        !wait.local && self.fs.deps.catalogue_sync.refresh(&self.published_name()).await
+        !wait.local && self.writer.deps.catalogue_sync.refresh(&self.published_name()).await
     }
 }
 
 /// Returns the entries that `changes` delete or replace, excluding entries that are only moved.
-pub(crate) fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
+fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
     let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
     let gone = changes.iter().filter_map(|change| Some((change.path.clone(), change.old?.cid)));
     gone.filter(|(_, cid)| !added.contains(cid)).collect()
+}
+
+impl Writer {
+    /// Applies to `tree` the changes that were made under its previous name. The caller holds the lock of the previous
+    /// name.
+    pub(crate) async fn forward_edits(
+        &self,
+        tree: &EditableTree,
+        groups: &[Vec<TreeEdit>],
+        source: EditSource<'_>,
+    ) -> Result<Receipt> {
+        let volume = self.volume(&tree.name);
+        let mut publisher = timeout(LOCK_TIMEOUT, volume.publisher.lock()).await.map_err(|_| FsError::Busy)?;
+        Box::pin(volume.commit_edits(&mut publisher, tree, groups, CopyWait::default(), source.forwarded())).await
+    }
 }

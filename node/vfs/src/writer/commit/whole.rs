@@ -17,16 +17,18 @@ use p2p_protocol::{
     seal::ContentKey,
 };
 
-use super::{CommitTarget, CopyWait, Receipt, VersionChoices, VersionCommit, VersionRemark};
+use super::{CommitTarget, Receipt, VersionChoices, VersionCommit, VersionRemark};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::{
         claim::{Author, LOCK_CLAIM},
         folder_base,
+        opening::EditableTree,
     },
-    trees::{EditableTree, StoredTree, TreeEdit, TreeRoots, confirm_root, recorded_modes},
+    trees::{CopyWait, StoredTree, TreeEdit, TreeRoots, confirm_root, recorded_modes},
     writer::{
+        Writer,
         transaction::{TreeParent, TreeRequest},
         two_way::is_two_way,
     },
@@ -89,8 +91,9 @@ pub(crate) struct WholeTree {
 
 impl WholeTree {
     /// Checks that `author` may write to the timeline that the tree continues, and returns the new version's claim.
-    pub(crate) fn claim(&self, fs: &Fs, shared: &SharedName, author: Author) -> Result<Option<SoleWriter>> {
-        let current = fs.continued(shared, &self.parent).filter(|line| line.is_active()).map(Timeline::current);
+    pub(crate) fn claim(&self, writer: &Writer, shared: &SharedName, author: Author) -> Result<Option<SoleWriter>> {
+        let current =
+            writer.names().continued(shared, &self.parent).filter(|line| line.is_active()).map(Timeline::current);
         if self.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
             return Err(FsError::Exists(self.request.name.clone().unwrap_or_default()));
         }
@@ -104,18 +107,20 @@ impl WholeTree {
         let is_only_locked =
             author == Author::Command && current.is_some_and(|current| current.lineage.writer == Some(LOCK_CLAIM));
         if let Some(current) = current.filter(|_| !is_free && !is_only_locked) {
-            fs.check_claim(current, author.kind())?;
+            writer.names().check_claim(current, author.kind())?;
         }
         Ok(match author {
             Author::Sync(sequence) => Some(SoleWriter { kind: WriterKind::Sync, sequence }),
-            _ => current.and_then(|current| fs.own_claim(current)).filter(|own| own.kind == WriterKind::Drive),
+            _ => current
+                .and_then(|current| writer.names().own_claim(current))
+                .filter(|own| own.kind == WriterKind::Drive),
         })
     }
 }
 
 /// The commit of a whole tree.
 pub(crate) struct WholeCommit<'a> {
-    pub(crate) fs: &'a Fs,
+    pub(crate) writer: &'a Writer,
     pub(crate) whole: &'a WholeTree,
     pub(crate) author: Author,
     pub(crate) wait: CopyWait,
@@ -124,7 +129,7 @@ pub(crate) struct WholeCommit<'a> {
 impl<'a> WholeCommit<'a> {
     /// Stores the tree with `edits` applied to it, and publishes it.
     pub(crate) async fn run(&self, edits: Vec<TreeEdit>) -> Result<Receipt> {
-        let Self { fs, whole, wait, .. } = *self;
+        let Self { writer, whole, wait, .. } = *self;
         let target = CommitTarget {
             name: whole.request.name.clone(),
             parent: whole.parent.clone(),
@@ -132,11 +137,11 @@ impl<'a> WholeCommit<'a> {
             replicas: whole.replicas,
             wait,
         };
-        let mut commit = VersionCommit::new(fs, target);
+        let mut commit = VersionCommit::new(writer, target);
         let (draft, report) = self.store(&mut commit, edits).await?;
         let mut receipt = match &whole.request.name {
             Some(name) => self.publish(&commit, name, draft).await?,
-            None => Receipt::of(commit.finish(draft, None, true)?.publish(fs, VersionChoices::default()).await?),
+            None => Receipt::of(commit.finish(draft, None, true)?.publish(writer, VersionChoices::default()).await?),
         };
         let publication = &receipt.publication;
         match &whole.root {
@@ -149,9 +154,11 @@ impl<'a> WholeCommit<'a> {
                 self.announce(publication.root);
             }
             NewRoot::Folder { old: Some(old), .. } => {
-                fs.baseline(publication, wait).carry(&old.head, publication, report.min).await;
+                writer.names().baseline(publication, wait).carry(&old.head, publication, report.min).await;
             }
-            NewRoot::Folder { old: None, .. } => fs.baseline(publication, wait).record(publication, report.min).await,
+            NewRoot::Folder { old: None, .. } => {
+                writer.names().baseline(publication, wait).record(publication, report.min).await
+            }
             NewRoot::Upload { .. } => self.announce(publication.root),
             NewRoot::Empty | NewRoot::Copy(_) => {}
         }
@@ -164,7 +171,7 @@ impl<'a> WholeCommit<'a> {
         commit: &mut VersionCommit<'a>,
         edits: Vec<TreeEdit>,
     ) -> Result<(PublicationDraft, ReplicationReport)> {
-        let Self { fs, whole, wait, .. } = *self;
+        let Self { writer, whole, wait, .. } = *self;
         let name = whole.request.name.clone().unwrap_or_default();
         let (root, old, sent) = match &whole.root {
             NewRoot::Listed { content, label, .. } => {
@@ -176,15 +183,15 @@ impl<'a> WholeCommit<'a> {
                 return Ok((draft, content.report.clone()));
             }
             NewRoot::Upload { root, kind, label } => {
-                let nodes = fs.new_nodes(label, whole.replicas, whole.key.clone());
+                let nodes = writer.trees().new_nodes(label, whole.replicas, whole.key.clone());
                 let (mut draft, report) = commit.store(&nodes, *root, *kind).await?;
                 draft.label = self.label_for(&draft, label);
                 return Ok((draft, report));
             }
             NewRoot::Copy(source) => {
-                let source = fs.open_version((**source).clone())?;
-                let job = fs.begin_job(wait.replication(source.head.replicas)).await?;
-                confirm_root(&fs.nodes(&source), source.root(), &job).await?;
+                let source = writer.names().open_version((**source).clone())?;
+                let job = writer.trees().begin_job(wait.replication(source.head.replicas)).await?;
+                confirm_root(&writer.trees().nodes(&source), source.root(), &job).await?;
                 let mut draft = PublicationDraft::repeating(&source.head, 0);
                 // A file keeps its original name as the label only if the new name has no extension.
                 if draft.kind != ContentKind::File || name.contains('.') {
@@ -195,8 +202,11 @@ impl<'a> WholeCommit<'a> {
             NewRoot::Empty => (None, None, None),
             NewRoot::Folder { root, old, sent } => (Some(*root), old.as_deref(), *sent),
         };
-        let nodes = old.map_or_else(|| fs.new_nodes(&name, whole.replicas, whole.key.clone()), |of| fs.nodes(of));
-        let (nodes, roots) = fs.edit_tree(nodes, root, edits).await?;
+        let nodes = old.map_or_else(
+            || writer.trees().new_nodes(&name, whole.replicas, whole.key.clone()),
+            |of| writer.trees().nodes(of),
+        );
+        let (nodes, roots) = writer.trees().edit_tree(nodes, root, edits).await?;
         if let Some(old) = old {
             commit.build_on(old).await?;
         }
@@ -208,8 +218,9 @@ impl<'a> WholeCommit<'a> {
 
     /// Returns the label of added content with this file name, which is empty for a stream.
     fn label_for(&self, draft: &PublicationDraft, file_name: &str) -> String {
-        let is_own = |entry: &Publication| entry.publisher == self.fs.local() && entry.name.is_none();
-        let earlier = || self.fs.deps.catalogue.by_root(&draft.root).into_iter().find(is_own).map(|entry| entry.label);
+        let is_own = |entry: &Publication| entry.publisher == self.writer.names().local() && entry.name.is_none();
+        let earlier =
+            || self.writer.deps.catalogue.by_root(&draft.root).into_iter().find(is_own).map(|entry| entry.label);
         let label = match file_name {
             // A file name would leak information about encrypted content.
             _ if draft.kind == ContentKind::Sealed => None,
@@ -221,23 +232,24 @@ impl<'a> WholeCommit<'a> {
     }
 
     async fn publish(&self, commit: &VersionCommit<'_>, name: &str, mut draft: PublicationDraft) -> Result<Receipt> {
-        let Self { fs, whole, author, wait } = *self;
-        let catalogue = &fs.deps.catalogue;
+        let Self { writer, whole, author, wait } = *self;
+        let catalogue = &writer.deps.catalogue;
         let is_unchanged = whole.previous.as_ref().is_some_and(|previous| previous.root == draft.root);
         let is_fresh = match whole.is_fresh {
             Some(is_fresh) => is_fresh,
             None if wait.local => false,
             // An unchanged folder replaces nothing, so there is no need to ask for newer versions.
-            None => is_unchanged || fs.deps.catalogue_sync.refresh(name).await,
+            None => is_unchanged || writer.deps.catalogue_sync.refresh(name).await,
         };
-        let volume = fs.volume(name);
+        let volume = writer.volume(name);
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;
         let before = catalogue.writable(name);
-        let writer = whole.claim(fs, &before, author)?;
+        let claim = whole.claim(writer, &before, author)?;
         // A version replaces all earlier ones from the same machine, so a sync must not publish over an add that it has
         // not seen.
-        let is_unseen = |head: &Publication| head.publisher == fs.local() && !whole.known_roots.contains(&head.root);
+        let is_unseen =
+            |head: &Publication| head.publisher == writer.names().local() && !whole.known_roots.contains(&head.root);
         if matches!(author, Author::Sync(_)) && before.active().flat_map(Timeline::heads).any(is_unseen) {
             return Err(FsError::Changed(name.to_owned()));
         }
@@ -246,26 +258,26 @@ impl<'a> WholeCommit<'a> {
         {
             return Err(FsError::Emptied { shown, name: name.to_owned() });
         }
-        if fs.login_mark().is_some() {
-            fs.past().note_device_files(name).await?;
+        if writer.names().login_mark().is_some() {
+            writer.note_device_files(name).await?;
         }
         if before.active().any(is_two_way) {
             drop(publisher);
-            let key = draft.wrapped_key.and_then(|wrapped| fs.unwrap_key(&wrapped));
+            let key = draft.wrapped_key.and_then(|wrapped| writer.trees().unwrap_key(&wrapped));
             let root = key.map_or(draft.root, |key| Cid { codec: key.codec, ..draft.root });
-            let nodes = fs.new_nodes(name, whole.replicas, whole.key.clone());
+            let nodes = writer.trees().new_nodes(name, whole.replicas, whole.key.clone());
             let modes = recorded_modes(&nodes, whole.root.attributes(), &[]).await?;
-            let root = fs.put_modes_in_nodes(&nodes, root, modes, whole.replicas).await?;
+            let root = writer.trees().put_modes_in_nodes(&nodes, root, modes, whole.replicas).await?;
             return volume.add_to_two_way(root, whole.key.clone(), &whole.request).await;
         }
         if author == Author::Command
             && !wait.local
-            && let Some(parent) = fs.past_side_effects(&before, &draft.parent).await
+            && let Some(parent) = writer.past_side_effects(&before, &draft.parent).await
         {
             draft.parent = parent;
         }
         let parent = draft.parent.clone();
-        let mut new = match commit.finish(draft, writer, is_fresh) {
+        let mut new = match commit.finish(draft, claim, is_fresh) {
             // A whole tree cannot be retried here, because only the author can rebuild it.
             Err(FsError::Publish(PublishError::Outdated(name))) => return Err(FsError::Changed(name)),
             new => new?,
@@ -274,7 +286,7 @@ impl<'a> WholeCommit<'a> {
         new.terms.is_edit = matches!(whole.root, NewRoot::Empty);
         let TreeRequest { keep, preserve, replicas: copies, .. } = whole.request;
         let choices = VersionChoices { rule: None, keep, preserve, copies, copied: whole.copied, time: whole.time };
-        let publication = new.publish(fs, choices).await?;
+        let publication = new.publish(writer, choices).await?;
         drop(publisher);
         if let Some(folder) = &whole.request.folder {
             folder_base::remember(catalogue, name, folder, &BaseVersion::of(&publication)).await;
@@ -291,7 +303,7 @@ impl<'a> WholeCommit<'a> {
             let namesake = before.offered().into_iter().map(Timeline::current).find(is_other);
             return Vec::from_iter(namesake.map(boxed).map(VersionRemark::Namesake));
         };
-        let after = self.fs.deps.catalogue.writable(added.name.as_deref().unwrap_or_default());
+        let after = self.writer.deps.catalogue.writable(added.name.as_deref().unwrap_or_default());
         let current = after.timeline_of(added).filter(|line| line.is_active()).map(Timeline::current);
         let mut remarks = Vec::from_iter(current.filter(is_other).map(boxed).map(VersionRemark::Yields));
         if let VersionParent::Folder(base) = parent {
@@ -303,8 +315,8 @@ impl<'a> WholeCommit<'a> {
 
     /// Announces a provider record, which helps readers find the publisher. This fails on a node without peers.
     fn announce(&self, root: Cid) {
-        let network = self.fs.deps.network.clone();
-        drop(self.fs.deps.tasks.task(async move {
+        let network = self.writer.deps.network.clone();
+        drop(self.writer.deps.tasks.task(async move {
             if let Err(error) = network.provide(root.hash.to_bytes().to_vec()).await {
                 tracing::debug!(%root, %error, "the root was not announced as a provider record");
             }

@@ -1,16 +1,23 @@
-//! Attributes journalled writes to devices, and keeps a snapshot before a writer replaces a file that it did not write.
+//! Attributes writes to devices, and finds the files that a writer replaces although it did not write them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::recent::RecentValues;
 use p2p_protocol::{Cid, catalogue::WriterKind};
 
 use super::JournalEntry;
 use crate::{
-    Fs, Result,
-    names::view::View,
-    trees::{EditableTree, TreeEdit, TreePath, composed_path},
+    Result,
+    names::{opening::EditableTree, view::View},
+    records::KeyedByName as _,
+    trees::{TreeEdit, TreePath, composed_path},
+    writer::{Writer, hooks::ReplacedFiles},
 };
+
+/// Marks the names that a device login has written to through this machine. Only a two-way name records which files.
+const DEVICE_WRITTEN: RecordTable<bool> = RecordTable::json(RecordKind::DeviceWritten);
+pub(crate) const FORMATS: StoredFormats = &[&DEVICE_WRITTEN];
 
 /// If the writer changes this many times or more within a batch, the writers share a version. Two phones uploading at
 /// once would otherwise create one version per photo.
@@ -41,23 +48,23 @@ pub(super) fn batch_length(writes: &[JournalEntry]) -> usize {
     writes.len()
 }
 
-impl Fs {
+impl Writer {
     /// Returns the authors of `writes` as the history shows them, or `None` if no write came from a device.
     pub(super) fn devices_of(&self, writes: &[&JournalEntry]) -> Option<String> {
         let labels = BTreeSet::from_iter(writes.iter().map(|write| Some(write.login.as_ref()?.label.clone())));
         labels.last()?.as_ref()?;
-        let named = labels.into_iter().map(|label| label.unwrap_or_else(|| self.machine_name(&self.local())));
+        let named =
+            labels.into_iter().map(|label| label.unwrap_or_else(|| self.names().machine_name(&self.names().local())));
         Some(Vec::from_iter(named).join(" or "))
     }
 
-    /// Keeps `tree` for the trash period if a device replaces a file that it did not write, as when two phones both
-    /// upload `IMG_0001.JPG`. The same applies to this machine's drive if the file may be a device's. The caller holds
-    /// the name's lock.
-    pub(super) async fn keep_replaced(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<()> {
-        let view = View::of(self, tree.clone());
+    /// Returns the files of `tree` that a device replaces although it did not write them, as when two phones both upload
+    /// `IMG_0001.JPG`. The same applies to this machine's drive if the file may be a device's.
+    pub(super) async fn replaced_by(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<ReplacedFiles> {
+        let view = View::of(self.names(), tree.clone());
         let own = &self.shared.recent_puts;
         // A two-way state names each file's writer, so its handovers are found when its versions are pruned.
-        let has_unknown_writers = !tree.head.lineage.has_state && self.past().may_have_device_files(&tree.name);
+        let has_unknown_writers = !tree.head.lineage.has_state && self.may_have_device_files(&tree.name);
         let mut replaced = Vec::new();
         for write in writes {
             let writer = match &write.login {
@@ -77,6 +84,27 @@ impl Fs {
                 }
             }
         }
-        self.past().keep_before_deletion(tree, &replaced).await
+        Ok(ReplacedFiles { tree: tree.clone(), entries: replaced })
+    }
+
+    /// Records that `name` may have files that a device wrote. Call it before publishing them, or a crash could leave
+    /// them unprotected.
+    pub(crate) async fn note_device_files(&self, name: &str) -> Result<()> {
+        let store = &self.deps.store;
+        let key = DEVICE_WRITTEN.key(name, &[]);
+        if DEVICE_WRITTEN.get_readable(store, &key)?.is_none() {
+            DEVICE_WRITTEN.put(store, &key, &true).await?;
+        }
+        Ok(())
+    }
+
+    /// Passes that record on to `target`, before files are moved there from `source`.
+    pub(crate) async fn carry_device_files(&self, source: &str, target: &str) -> Result<()> {
+        if self.may_have_device_files(source) { self.note_device_files(target).await } else { Ok(()) }
+    }
+
+    /// Returns whether a device has written to `name` through this machine, or the record of that is unreadable.
+    pub(crate) fn may_have_device_files(&self, name: &str) -> bool {
+        !matches!(DEVICE_WRITTEN.get(&self.deps.store, &DEVICE_WRITTEN.key(name, &[])), Ok(None))
     }
 }

@@ -10,11 +10,16 @@ use std::{
 };
 
 use futures::future::join_all;
-use p2p_node_cluster::copies::references::NeededChunks;
+use p2p_node_cluster::copies::{references::NeededChunks, replicate::ReplicationJob};
 use p2p_node_util::lock;
 use p2p_protocol::{Cid, Codec, dag::links, seal::WrappedKey};
 
-use crate::{Fs, Result, error::FsError, trees::TreeEdit, writer::commit::QueuedEdits};
+use crate::{
+    Result,
+    error::FsError,
+    trees::TreeEdit,
+    writer::{Writer, commit::QueuedEdits},
+};
 
 /// Maximum number of DAG nodes read concurrently. Most are on the local disk.
 const CONCURRENT_READS: usize = 32;
@@ -22,7 +27,7 @@ const CONCURRENT_READS: usize = 32;
 /// The roots that unpublished writes need, grouped by name and encryption key.
 type NeededRoots = BTreeMap<(String, Option<WrappedKey>), BTreeSet<Cid>>;
 
-impl Fs {
+impl Writer {
     /// Tells garbage collection which chunks the journals need, whenever it asks.
     pub(crate) async fn report_needed_chunks(self) {
         let mut questions = self.deps.references.questions_to_writer();
@@ -69,10 +74,12 @@ impl Fs {
         let mut needed = NeededChunks::default();
         for ((name, wrapped_key), roots) in all {
             let key = match wrapped_key {
-                Some(wrapped) => Some(self.unwrap_key(wrapped).ok_or_else(|| FsError::NoKey(name.clone()))?.key),
+                Some(wrapped) => {
+                    Some(self.trees().unwrap_key(wrapped).ok_or_else(|| FsError::NoKey(name.clone()))?.key)
+                }
                 None => None,
             };
-            let nodes = self.new_nodes(name, self.deps.replicas, key);
+            let nodes = self.trees().new_nodes(name, self.deps.replicas, key);
             let mut seen = HashSet::new();
             let mut unread: Vec<Cid> = roots.iter().copied().collect();
             while !unread.is_empty() {
@@ -88,7 +95,7 @@ impl Fs {
                 for read in join_all(reads).await {
                     match read {
                         Ok(node) => unread.extend(nodes.valid(links(&node))?.iter().map(|link| link.cid)),
-                        Err(why) if self.is_lost(&why) => {}
+                        Err(why) if self.trees().is_lost(&why) => {}
                         Err(why) => return Err(why),
                     }
                 }
@@ -97,9 +104,15 @@ impl Fs {
         Ok(needed)
     }
 
-    /// Returns whether a removal is in the journal of `name` or queued behind it. If so, the earlier writes may use the
-    /// space that is reserved for removals.
-    pub(crate) async fn has_waiting_removal(&self, name: &str) -> bool {
+    /// Lets a `job` that stores chunks of `name` use the space that is reserved for removals, if a removal is in the
+    /// journal or queued behind it.
+    pub(crate) async fn lend_reserve(&self, name: &str, job: &ReplicationJob) {
+        if self.has_waiting_removal(name).await {
+            job.allow_reserve();
+        }
+    }
+
+    async fn has_waiting_removal(&self, name: &str) -> bool {
         let name = p2p_node_util::plain_text::composed(name);
         if !lock(&self.shared.journals).contains_key(&*name) {
             return false;

@@ -15,10 +15,11 @@ use super::{JournalEntry, WriteStep, devices::batch_length, unsaved::WrittenFile
 use crate::{
     Result,
     error::FsError,
-    history::rewrites::{DriveWrites, RewriteWatch},
-    trees::{EditableTree, TreeEdit, TreePath, composed_path},
+    names::opening::EditableTree,
+    trees::{CopyWait, TreeEdit, TreePath, composed_path},
     writer::{
-        commit::{CopyWait, EditSource, Receipt},
+        commit::{EditSource, Receipt},
+        hooks::{DriveWrites, FinishedCommit},
         two_way::continue_repositories,
         volume::{Publisher, Volume, VolumeState},
     },
@@ -57,11 +58,11 @@ struct JournalPublisher {
 impl Worker for JournalPublisher {
     async fn round(&mut self) -> RoundOutcome {
         let volume = &self.volume;
-        let fs = &volume.fs;
+        let writer = &volume.writer;
         if self.quiet.is_none() {
-            fs.deps.inspect.wait_for_catalogue().await;
+            writer.deps.inspect.wait_for_catalogue().await;
         }
-        let usual = || if fs.two_way_versions(&volume.name).is_some() { TWO_WAY_QUIET } else { QUIET };
+        let usual = || if writer.two_way_versions(&volume.name).is_some() { TWO_WAY_QUIET } else { QUIET };
         let Some(due) = volume.next_due(*self.quiet.get_or_insert_with(usual)).await else {
             return Ok(NextRound::Never);
         };
@@ -72,10 +73,10 @@ impl Worker for JournalPublisher {
             Ok(0) => Ok(NextRound::Pending(MIN_PAUSE)),
             Ok(_) => Ok(NextRound::Pending(Duration::ZERO)),
             Err(error) => {
-                if !fs.unpublished().stuck.contains_key(&volume.name) {
+                if !writer.unpublished().stuck.contains_key(&volume.name) {
                     tracing::warn!("The latest changes to {} are only on this machine: {error}", volume.name);
                 }
-                fs.count_journal(&volume.name, &volume.state.lock().await.journal, Some(error.clone()));
+                writer.count_journal(&volume.name, &volume.state.lock().await.journal, Some(error.clone()));
                 Err(Setback::new(SetbackKind::Reported, error))
             }
         }
@@ -87,7 +88,7 @@ impl Volume {
     /// started. It completes even if the caller is cancelled. After an error the writes stay in the journal.
     pub(crate) async fn publish(&self) -> Result<Option<Receipt>> {
         let volume = self.clone();
-        let publishing = self.fs.deps.tasks.task(async move {
+        let publishing = self.writer.deps.tasks.task(async move {
             let mut publisher = volume.publisher.lock().await;
             volume.publish_earlier_writes(&mut publisher).await?;
             Ok(publisher.last.as_ref().map(|(receipt, _)| receipt.clone()))
@@ -118,9 +119,9 @@ impl Volume {
         let plan = WorkerPlan {
             first: NextRound::Pending(Duration::ZERO),
             retry: MIN_PAUSE..=MAX_PAUSE,
-            ..self.fs.worker_plan("publisher", &self.name)
+            ..self.writer.names().worker_plan("publisher", &self.name)
         };
-        self.fs.deps.tasks.drive(plan, JournalPublisher { volume: self.clone(), quiet: None });
+        self.writer.deps.tasks.drive(plan, JournalPublisher { volume: self.clone(), quiet: None });
     }
 
     /// Returns when the oldest writes are due for publication. Returns `None` if the journal is empty; the next write
@@ -164,12 +165,13 @@ impl Volume {
             self.save_entries_elsewhere(&others).await?;
             let Some(tree) = tree.as_ref().filter(|_| !fitting.is_empty()) else { break };
             let groups: Vec<_> = fitting.iter().map(|entry| entry.checked_edits()).collect();
-            let device = self.fs.devices_of(&fitting);
-            let source =
-                EditSource::Journal(SoleWriter { kind: last.kind, sequence: last.sequence }, device.as_deref());
-            let committed = match self.fs.keep_replaced(tree, &fitting).await {
-                Ok(()) => self.commit_writes(publisher, tree, &groups, source).await,
-                Err(why) => Err(why),
+            let device = self.writer.devices_of(&fitting);
+            let writer = SoleWriter { kind: last.kind, sequence: last.sequence };
+            let source = |replaced| EditSource::Journal { writer, device: device.as_deref(), replaced };
+            let replaced = self.writer.replaced_by(tree, &fitting).await;
+            let committed = match &replaced {
+                Ok(replaced) => self.commit_writes(publisher, tree, &groups, source(Some(replaced))).await,
+                Err(why) => Err(why.clone()),
             };
             match committed {
                 Ok(mut receipt) => {
@@ -179,12 +181,12 @@ impl Volume {
                         for (entry, placed) in fitting.iter().zip(&receipt.placed) {
                             written.follow(entry, placed.is_ok());
                         }
-                        self.fs.save_elsewhere(fitting[0], &written).await?;
+                        self.writer.save_elsewhere(fitting[0], &written).await?;
                         if !written.leftovers.is_empty() {
                             // The leftovers are only duplicates now. Ignore a failure, or the batch would be saved
                             // again.
                             receipt = self
-                                .commit_writes(publisher, tree, &written.leftovers, source)
+                                .commit_writes(publisher, tree, &written.leftovers, source(replaced.as_ref().ok()))
                                 .await
                                 .unwrap_or(receipt);
                         }
@@ -193,27 +195,30 @@ impl Volume {
                     version = Some(receipt);
                 }
                 // Bisect the batch, so that one write with lost content does not block the others.
-                Err(why) if self.fs.is_lost(&why) && batch.len() > 1 => {
+                Err(why) if self.writer.trees().is_lost(&why) && batch.len() > 1 => {
                     batch.truncate(batch.len() / 2);
                     continue;
                 }
-                Err(why) if self.fs.is_lost(&why) => self.save_entries_elsewhere(&fitting).await?,
+                Err(why) if self.writer.trees().is_lost(&why) => self.save_entries_elsewhere(&fitting).await?,
                 Err(why) => return Err(why),
             }
             break;
         }
-        self.fs.deps.store.change_records(batch.iter().map(|entry| (entry.key(), None)).collect()).await?;
+        self.writer.deps.store.change_records(batch.iter().map(|entry| (entry.key(), None)).collect()).await?;
         let mut state = self.state.lock().await;
         state.journal.drain(..batch.len());
         continue_repositories(state.journal.make_contiguous(), std::mem::take(&mut publisher.repositories));
         if !batch.is_empty() {
             state.view = None;
             publisher.last = version.clone().map(|receipt| (receipt, Instant::now())).or(publisher.last.take());
-            drop(self.fs.deps.tasks.task(self.clone().confirm_and_count(version)));
-            if self.fs.deps.fetch.read_cache().is_some() {
+            drop(self.writer.deps.tasks.task(self.clone().confirm_and_count(version)));
+            if self.writer.deps.fetch.read_cache().is_some() {
                 let paths = batch.iter().flat_map(|entry| entry.edits.iter()).flat_map(TreeEdit::paths);
                 drop(
-                    self.fs.deps.tasks.task(self.clone().cache_directories(paths.map(|path| path.to_vec()).collect())),
+                    self.writer
+                        .deps
+                        .tasks
+                        .task(self.clone().cache_directories(paths.map(|path| path.to_vec()).collect())),
                 );
             }
         }
@@ -232,19 +237,18 @@ impl Volume {
         if writes.iter().any(may_drop) {
             let paths = writes.iter().flat_map(|write| &write.edits).flat_map(TreeEdit::paths);
             let writes = DriveWrites { device, paths: paths.map(|path| composed_path(path)).collect() };
-            let fs = self.fs.clone();
-            drop(self.fs.deps.tasks.task(async move {
-                let name = new.name.as_deref().unwrap_or_default();
-                RewriteWatch { fs: &fs, name }.examine(&[old], &new, Some(&writes)).await;
+            let writer = self.writer.clone();
+            drop(self.writer.deps.tasks.task(async move {
+                writer.after_commit(FinishedCommit { heads: &[old], version: &new, drive: Some(&writes) }).await;
             }));
         }
     }
 
     /// Returns the current tree under the new name, if this name was renamed.
     async fn renamed_tree(&self) -> Option<EditableTree> {
-        let shared = self.fs.writable(&self.published_name());
-        let current = self.fs.renamed_to(shared.timelines().first()?).await?;
-        self.fs.open_version(current).ok()
+        let shared = self.writer.names().writable(&self.published_name());
+        let current = self.writer.names().renamed_to(shared.timelines().first()?).await?;
+        self.writer.names().open_version(current).ok()
     }
 
     async fn commit_writes(
@@ -257,14 +261,14 @@ impl Volume {
         if composed(&tree.name) == self.name {
             Box::pin(self.commit_edits(publisher, tree, groups, journal_wait(&tree.head), source)).await
         } else {
-            self.fs.forward_edits(tree, groups, source).await
+            self.writer.forward_edits(tree, groups, source).await
         }
     }
 
     /// Caches the new parent directories of `paths`, so that they can be opened offline. A light machine does not
     /// otherwise keep them after sending them.
     async fn cache_directories(self, paths: HashSet<TreePath>) -> Result<()> {
-        let view = self.fs.view(&self.name).await?;
+        let view = self.writer.view(&self.name).await?;
         for path in paths {
             view.link(&path).await?;
         }
@@ -275,9 +279,9 @@ impl Volume {
     async fn confirm_and_count(self, version: Option<Receipt>) {
         if let Some(receipt) = version {
             let wait = journal_wait(&receipt.publication);
-            self.fs.confirm(receipt, wait).await;
+            self.writer.confirm(receipt, wait).await;
         }
-        self.fs.count_journal(&self.name, &self.state.lock().await.journal, None);
+        self.writer.count_journal(&self.name, &self.state.lock().await.journal, None);
     }
 
     /// Moves placeholders whose content may still arrive to the end of the journal, and returns the number of entries
@@ -307,7 +311,7 @@ impl Volume {
                 state.last += 1;
                 entry.sequence = state.last;
             }
-            let store = &self.fs.deps.store;
+            let store = &self.writer.deps.store;
             store.change_records(held.iter().map(|entry| (entry.key(), Some(entry.encode()))).collect()).await?;
             store.change_records(old).await?;
             state.journal = held.into_iter().chain(due).rev().collect();
@@ -321,7 +325,7 @@ impl Volume {
             for entry in entries {
                 written.follow(entry, false);
             }
-            self.fs.save_elsewhere(entries[0], &written).await?;
+            self.writer.save_elsewhere(entries[0], &written).await?;
         }
         Ok(())
     }

@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::WriteStep;
 use crate::{
-    names::login::LoginMark,
+    names::{login::LoginMark, opening::EditableTree},
     records::KeyedByName as _,
-    trees::{EditableTree, TreeEdit, TreePath, WhenTaken},
+    trees::{TreeEdit, TreePath, WhenTaken},
 };
 
 const JOURNAL: RecordTable<JournalEntry> = RecordTable::new(RecordKind::Journal, JournalEntry::encode, |_, value| {

@@ -5,15 +5,16 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_protocol::dag::ChildLink;
 
 use super::JournalEntry;
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::notices::FsNotice,
-    trees::{TreeEdit, TreePath, WhenTaken, composed_path, numbered_name},
-    writer::side_effects::is_side_effect,
+    trees::{CopyWait, DraftNodes, TreeEdit, TreePath, WhenTaken, composed_path, join_path, numbered_name},
+    writer::{Writer, side_effects::is_side_effect},
 };
 
 /// Maximum number of bytes of the original name that are used in `NAME unsaved`.
@@ -85,13 +86,13 @@ impl WrittenFiles {
     }
 }
 
-impl Fs {
+impl Writer {
     /// Publishes the `written` files that are missing from their name under a new name, and reports those whose content
     /// is lost. `sample` is any one of the writes, which all have the same key.
     pub(super) async fn save_elsewhere(&self, sample: &JournalEntry, written: &WrittenFiles) -> Result<()> {
         let JournalEntry { name, replicas, wrapped_key, .. } = sample;
-        let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
-        let nodes = self.new_nodes(name, *replicas, key.clone());
+        let key = wrapped_key.and_then(|wrapped| self.trees().unwrap_key(&wrapped)).map(|root| root.key);
+        let nodes = self.trees().new_nodes(name, *replicas, key.clone());
         let mut in_folders = Vec::new();
         let mut flat = Vec::new();
         for (path, file) in &written.files {
@@ -117,6 +118,31 @@ impl Fs {
             }
             created => created?,
         };
-        Ok(self.give_notice(FsNotice::Unsaved { name: name.clone(), saved_as }).await?)
+        Ok(self.names().give_notice(FsNotice::Unsaved { name: name.clone(), saved_as }).await?)
+    }
+
+    /// Returns whether the content that was written to `path` is complete, and records a notice if it is lost.
+    pub(crate) async fn is_stored(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        path: &[String],
+        link: ChildLink,
+        replicas: u8,
+    ) -> Result<bool> {
+        let job = self.trees().begin_job(CopyWait::default().replication(replicas)).await?;
+        self.lend_reserve(&nodes.name, &job).await;
+        match self.trees().confirm_in(nodes, link, &job).await {
+            Err(why) if self.trees().is_lost(&why) => {
+                drop(job);
+                let path = join_path(&nodes.name, path);
+                self.names()
+                    .give_notice(FsNotice::Lost { name: nodes.name.clone(), path, at: self.names().now() })
+                    .await?;
+                return Ok(false);
+            }
+            confirmed => confirmed?,
+        }
+        job.finish().await?;
+        Ok(true)
     }
 }

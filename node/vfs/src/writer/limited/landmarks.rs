@@ -15,10 +15,14 @@ use p2p_node_util::{lock, plain_text::composed, recent::RecentValues};
 use p2p_protocol::Cid;
 
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    names::view::{FsEntry, View},
-    trees::{DraftNodes, EditableTree, TreePath},
+    names::{
+        opening::EditableTree,
+        view::{FsEntry, View},
+    },
+    trees::{DraftNodes, TreePath},
+    writer::Writer,
 };
 
 /// File names that a limited login may not write, each followed by its Windows 8.3 short name.
@@ -88,7 +92,7 @@ impl TreeLandmarks {
     /// Records the landmarks in the stored tree `root`, as if it were at the path `top`.
     pub(super) async fn scan(
         &mut self,
-        fs: &Fs,
+        writer: &Writer,
         nodes: &DraftNodes<FetchJob>,
         top: &[String],
         root: Cid,
@@ -105,7 +109,7 @@ impl TreeLandmarks {
             for ((path, _), listing) in batch.iter().zip(listings) {
                 let entries = match listing {
                     // A lost file must not block other changes.
-                    Err(why) if fs.is_lost(&why) => None,
+                    Err(why) if writer.trees().is_lost(&why) => None,
                     listing => listing?,
                 };
                 unread.extend(entries.into_iter().flatten().map(|(name, link)| (child_of(path, &name), link.cid)));
@@ -166,17 +170,17 @@ impl TreeLandmarks {
     }
 }
 
-impl Fs {
+impl Writer {
     /// Returns the landmarks of a version. The walk continues if the client gives up, so that its next attempt
     /// succeeds.
     pub(super) async fn landmarks_of(&self, tree: &EditableTree) -> Result<TreeLandmarks> {
         let cache = &self.shared.landmarks;
         let last = cache.get(&tree.name).unwrap_or_else(|| cache.insert(tree.name.clone(), Arc::default()));
-        let fs = self.clone();
+        let writer = self.clone();
         let tree = tree.clone();
         let walk = self.deps.tasks.task(async move {
             let mut last = last.lock().await;
-            let landmarks = fs.find_landmarks(&tree, last.as_ref()).await?;
+            let landmarks = writer.find_landmarks(&tree, last.as_ref()).await?;
             *last = Some(ExaminedVersion { tree, landmarks: landmarks.clone() });
             Ok(landmarks)
         });
@@ -184,10 +188,10 @@ impl Fs {
     }
 
     async fn find_landmarks(&self, tree: &EditableTree, last: Option<&ExaminedVersion>) -> Result<TreeLandmarks> {
-        let nodes = self.nodes(tree);
+        let nodes = self.trees().nodes(tree);
         // The comparison fails if the last version has been freed.
         if let Some(last) = last
-            && let Ok(changes) = self.topmost_changes(&last.tree, tree).await
+            && let Ok(changes) = self.trees().topmost_changes(&last.tree, tree).await
         {
             let mut landmarks = last.landmarks.clone();
             for change in changes {

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState};
-use crate::{Fs, writer::commit::Receipt};
+use crate::writer::{Writer, commit::Receipt};
 
 /// Keyed by the network tag and the entry's key. Unnamed content has a record only while it is pending.
 const RECORDS: RecordTable<Acknowledgement> = RecordTable::json(RecordKind::Acknowledged);
@@ -134,7 +134,7 @@ impl Drop for Confirming<'_> {
     }
 }
 
-impl Fs {
+impl Writer {
     /// Loads the pending entries, and starts the worker.
     pub(crate) fn start_acknowledgements(&self) -> Result<(), StoreError> {
         let prefix = self.acknowledgement_key(&[]);
@@ -143,12 +143,14 @@ impl Fs {
             let Some(entry) = key.last_chunk().copied().map(EntryKey) else { continue };
             // A record is behind its entry if the node stopped during a confirmation.
             let is_unconfirmed = |last: Publication| last.version > record.version && !self.wants_no_second_copy(&last);
-            if record.is_pending || self.deps.catalogue.current(&self.local(), &entry).is_some_and(is_unconfirmed) {
+            if record.is_pending
+                || self.deps.catalogue.current(&self.names().local(), &entry).is_some_and(is_unconfirmed)
+            {
                 lock(&self.shared.acknowledgements.pending).insert(entry);
             }
         }
         let prover = BackgroundProver {
-            fs: self.clone(),
+            writer: self.clone(),
             peers: self.deps.locate.changes(),
             pause: MIN_PAUSE,
             rests_until: Instant::now(),
@@ -206,7 +208,7 @@ impl Fs {
 
     /// Notes that the other machines are about to be asked to confirm `version`.
     pub(crate) async fn begin_confirmation(&self, version: &Publication) -> Confirming<'_> {
-        let entry = (version.publisher == self.local()).then(|| version.key());
+        let entry = (version.publisher == self.names().local()).then(|| version.key());
         let confirming = Confirming { book: &self.shared.acknowledgements, entry };
         if let Some(entry) = entry
             && version.name.is_some()
@@ -221,7 +223,7 @@ impl Fs {
     async fn end_needless_wait(&self, entry: EntryKey) {
         let _writing = self.shared.acknowledgements.writing.lock().await;
         if self.shared.acknowledgements.is_pending(&entry)
-            && let Some(version) = self.deps.catalogue.current(&self.local(), &entry)
+            && let Some(version) = self.deps.catalogue.current(&self.names().local(), &entry)
             && self.wants_no_second_copy(&version)
         {
             let record = Acknowledgement { is_pending: false, ..self.acknowledgement(&entry).unwrap_or_default() };
@@ -234,11 +236,11 @@ impl Fs {
     pub(crate) async fn note_receipt(&self, receipt: &Receipt, peer_changes: u64) -> Option<SaveState> {
         let version = &receipt.publication;
         let entry = version.key();
-        if version.publisher != self.local() {
+        if version.publisher != self.names().local() {
             return None;
         }
         let writing = self.shared.acknowledgements.writing.lock().await;
-        if self.deps.catalogue.current(&self.local(), &entry)?.version != version.version {
+        if self.deps.catalogue.current(&self.names().local(), &entry)?.version != version.version {
             // A superseded version is not sent for confirmation, so prove its successor instead.
             drop(writing);
             return Some(self.prove(entry, SaveCheck::Background).await);
@@ -251,7 +253,7 @@ impl Fs {
         let is_proven = old.version == version.version && !old.is_pending;
         let is_exempt = self.wants_no_second_copy(version) || self.is_only_storing_machine();
 
-        let history = self.deps.catalogue.history(&self.local(), &entry);
+        let history = self.deps.catalogue.history(&self.names().local(), &entry);
         let previous = history.iter().map(|earlier| earlier.version).find(|earlier| *earlier < version.version);
         let continues_proof = !old.is_pending && previous.is_none_or(|previous| previous <= old.version);
         // Without a replication report, as after a restore, the version has chunks that this commit did not examine.
@@ -277,14 +279,17 @@ impl Fs {
             return Some(self.prove(entry, SaveCheck::Background).await);
         }
         let failures = receipt.report.as_ref().map(|report| &report.failures[..]).unwrap_or_default();
-        Some(SaveState::unacknowledged(version, format!("{NOT_ACKNOWLEDGED}{}", self.describe_failures(failures))))
+        Some(SaveState::unacknowledged(
+            version,
+            format!("{NOT_ACKNOWLEDGED}{}", self.names().describe_failures(failures)),
+        ))
     }
 }
 
 /// A worker that detects when repair or the outbox has copied a pending version to another machine. It records this, so
 /// that the proof holds once that machine is offline again.
 struct BackgroundProver {
-    fs: Fs,
+    writer: Writer,
     peers: watch::Receiver<u64>,
     pause: Duration,
     rests_until: Instant,
@@ -292,16 +297,16 @@ struct BackgroundProver {
 
 impl Worker for BackgroundProver {
     async fn round(&mut self) -> RoundOutcome {
-        if self.fs.connected_witnesses().is_empty() {
+        if self.writer.connected_witnesses().is_empty() {
             return Ok(NextRound::WhenWoken);
         }
         let began = Instant::now();
-        let synced = self.fs.synced_sources().into_iter().map(|folder| self.fs.own_entry(&folder.name));
-        let entries: BTreeSet<_> = synced.chain(self.fs.shared.acknowledgements.pending()).collect();
+        let synced = self.writer.names().synced_sources().into_iter().map(|folder| self.writer.own_entry(&folder.name));
+        let entries: BTreeSet<_> = synced.chain(self.writer.shared.acknowledgements.pending()).collect();
         let mut is_done = true;
         for entry in entries {
-            is_done &= matches!(self.fs.prove(entry, SaveCheck::Background).await, SaveState::Replicated(_));
-            self.fs.end_needless_wait(entry).await;
+            is_done &= matches!(self.writer.prove(entry, SaveCheck::Background).await, SaveState::Replicated(_));
+            self.writer.end_needless_wait(entry).await;
             tokio::task::coop::consume_budget().await;
         }
         let rest = (REST_FACTOR * began.elapsed()).min(MAX_PAUSE);
@@ -314,7 +319,7 @@ impl Worker for BackgroundProver {
     async fn woken(&mut self) {
         sleep_until(self.rests_until).await;
         tokio::select! {
-            () = self.fs.shared.acknowledgements.became_pending.notified() => {}
+            () = self.writer.shared.acknowledgements.became_pending.notified() => {}
             () = changed(&mut self.peers) => {}
         }
         self.pause = MIN_PAUSE / 2;

@@ -13,7 +13,7 @@ use p2p_protocol::{
 };
 
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState, acknowledgements::Acknowledgement};
-use crate::{Fs, features::replica_count::ListedChunks};
+use crate::{names::listed_chunks::ListedChunks, writer::Writer};
 
 /// Number of chunks in a sample. A manifest is sorted by hash, so its first chunks are spread evenly over the files.
 const SAMPLE_CHUNKS: usize = 64;
@@ -21,7 +21,7 @@ const SAMPLE_CHUNKS: usize = 64;
 /// The machines that confirmed having the data, or the save state to report if it was not confirmed.
 type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
 
-impl Fs {
+impl Writer {
     /// Returns whether a machine stores copies, and has not been forgotten, drained or locked out.
     pub(super) fn can_witness(&self, peer: &PeerId) -> bool {
         let member_list = self.deps.catalogue.member_list();
@@ -43,9 +43,9 @@ impl Fs {
     #[boxed]
     pub(super) async fn prove(&self, entry: EntryKey, check: SaveCheck) -> SaveState {
         let book = &self.shared.acknowledgements;
-        let Some(version) = self.deps.catalogue.current(&self.local(), &entry) else {
+        let Some(version) = self.deps.catalogue.current(&self.names().local(), &entry) else {
             let _writing = book.writing.lock().await;
-            if self.deps.catalogue.current(&self.local(), &entry).is_none() {
+            if self.deps.catalogue.current(&self.names().local(), &entry).is_none() {
                 self.set_acknowledgement(entry, None).await;
             }
             return REPLICATED;
@@ -67,7 +67,8 @@ impl Fs {
 
         // A witness that has reconnected may have been wiped.
         let to_compare = &known.witnesses() & &connected;
-        let base = self.deps.catalogue.version(&self.local(), &entry, known.version).filter(Publication::is_content);
+        let base =
+            self.deps.catalogue.version(&self.names().local(), &entry, known.version).filter(Publication::is_content);
         let mut is_trusted = to_compare.is_empty() || book.compared.contains(&entry, peer_changes);
         // Every reconnection starts a background check, so it tries a cheap sample first.
         if !is_trusted && check == SaveCheck::Background {
@@ -96,7 +97,7 @@ impl Fs {
             Err(_) => known,
         };
         let _writing = book.writing.lock().await;
-        let newest = self.deps.catalogue.current(&self.local(), &entry).map(|newest| newest.version);
+        let newest = self.deps.catalogue.current(&self.names().local(), &entry).map(|newest| newest.version);
         // Do not overwrite the record of a newer commit whose own receipt was a proof.
         if self.acknowledgement(&entry).is_none_or(|now| Some(now.version) != newest || newest == Some(version.version))
         {
@@ -114,7 +115,7 @@ impl Fs {
         if !self.deps.store.takes_copies() {
             return true;
         }
-        let job = self.listing_job(version);
+        let job = self.names().listing_job(version);
         let mut sample = ListedChunks::new(version, None, &job).next().await.unwrap_or_default();
         sample.truncate(SAMPLE_CHUNKS);
         let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
@@ -132,14 +133,15 @@ impl Fs {
     /// Returns the machines that have the publication of `version`, and its chunks that are not in `base`.
     async fn ask_others(&self, version: &Publication, base: Option<&Publication>, check: SaveCheck) -> Witnesses {
         if self.connected_witnesses().is_empty() {
-            let reason = format!("no other machine that stores copies is reachable{}", self.describe_failures(&[]));
+            let reason =
+                format!("no other machine that stores copies is reachable{}", self.names().describe_failures(&[]));
             return Err(SaveState::unacknowledged(version, reason));
         }
         let mut witnesses = BTreeSet::new();
         let finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
         // A light machine with an empty outbox holds no chunks, so it need not fetch the manifest.
         if version.is_content() && self.deps.store.usage().chunks > 0 {
-            let job = self.listing_job(version);
+            let job = self.names().listing_job(version);
             let mut listed =
                 ListedChunks::new(version, base.and_then(|base| base.listing.prefix_tree(base.chunks)), &job);
             while let Some(chunks) = listed.next().await {
@@ -153,11 +155,11 @@ impl Fs {
             return Err(SaveState::unacknowledged(version, "the other machines have lost its files".to_owned()));
         }
         let mut candidates = self.deps.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
-        candidates.retain(|peer| *peer != self.local());
+        candidates.retain(|peer| *peer != self.names().local());
         let mut confirmed = self.deps.catalogue_sync.confirm(version, candidates.clone(), 1).await;
         // A superseded version is not sent, so confirm its successor, which covers it.
         if confirmed.witnesses.is_empty()
-            && let Some(newest) = self.deps.catalogue.current(&self.local(), &version.key())
+            && let Some(newest) = self.deps.catalogue.current(&self.names().local(), &version.key())
             && newest.version != version.version
         {
             confirmed = self.deps.catalogue_sync.confirm(&newest, candidates, 1).await;
@@ -165,7 +167,7 @@ impl Fs {
         if confirmed.witnesses.is_empty() {
             return Err(SaveState::Unknown(format!(
                 "{NOT_ACKNOWLEDGED}{}",
-                self.describe_failures(&confirmed.failures)
+                self.names().describe_failures(&confirmed.failures)
             )));
         }
         Ok(witnesses.into_iter().chain(confirmed.witnesses).filter(|peer| self.can_witness(peer)).collect())
@@ -174,8 +176,9 @@ impl Fs {
     /// Returns whether no other machine has the root of a synced folder's version, as after a disk was wiped. A light
     /// machine holds no chunks of such a version, but still has the files on its disk.
     async fn is_only_in_folder(&self, version: &Publication, finder: &HolderFinder) -> bool {
-        let is_synced = self.synced_sources().iter().any(|folder| self.own_entry(&folder.name) == version.key());
-        if !is_synced || !version.is_content() || !self.absent_members().is_empty() {
+        let is_synced =
+            self.names().synced_sources().iter().any(|folder| self.own_entry(&folder.name) == version.key());
+        if !is_synced || !version.is_content() || !self.trees().attendance().absent_members().is_empty() {
             return false;
         }
         let holders = finder.find(&[version.root.hash], version.replicas).await.concat();
@@ -192,8 +195,12 @@ impl Fs {
         check: SaveCheck,
     ) -> Witnesses {
         let unknown = |why: p2p_node_store::StoreError| SaveState::Unknown(why.to_string());
-        let mut is_here =
-            self.try_held_here(chunks.clone()).await.map_err(|why| SaveState::Unknown(why.to_string()))?.into_iter();
+        let mut is_here = self
+            .names()
+            .try_held_here(chunks.clone())
+            .await
+            .map_err(|why| SaveState::Unknown(why.to_string()))?
+            .into_iter();
         chunks.retain(|_| is_here.next() == Some(true));
         let mut witnesses = BTreeSet::new();
         self.drop_witnessed(&mut chunks, version, finder, &mut witnesses).await;
@@ -208,9 +215,10 @@ impl Fs {
             return Ok(witnesses);
         }
         if let Some(silent) = finder.unresponsive().iter().find(|peer| self.connected_witnesses().contains(peer)) {
-            return Err(SaveState::Unknown(format!("{} is not responding", self.machine_name(silent))));
+            return Err(SaveState::Unknown(format!("{} is not responding", self.names().machine_name(silent))));
         }
-        let reason = format!("some files are not on any other machine yet{}", self.describe_failures(&failures));
+        let reason =
+            format!("some files are not on any other machine yet{}", self.names().describe_failures(&failures));
         Err(SaveState::unacknowledged(version, reason))
     }
 

@@ -10,15 +10,19 @@ use tokio::time::timeout;
 
 use super::{Durability, Transaction, TransactionBase};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     features::drive::PEER_TIMEOUT,
     names::{
         claim::Author,
         folder_base::{self, FolderId},
+        opening::{EditableTree, last_key},
     },
-    trees::{EditableTree, LocatedEntry, TreeEdit, TreeRoots, last_key},
-    writer::commit::{CopyWait, NewRoot, Receipt, WholeTree},
+    trees::{CopyWait, LocatedEntry, TreeEdit, TreeRoots},
+    writer::{
+        Writer,
+        commit::{NewRoot, Receipt, WholeTree},
+    },
 };
 
 /// Selects the parent version of a whole tree.
@@ -72,15 +76,13 @@ pub struct TreeRequest {
     pub wait: CopyWait,
 }
 
-impl Fs {
+impl Writer {
     /// Begins a command's edits of `tree`. They apply to whichever head continues `tree` at the time of the commit.
     ///
     /// # Errors
     /// Fails if a writer has claimed the name, or if its key may be known to a locked-out machine.
     pub fn begin(&self, tree: EditableTree) -> Result<Transaction> {
-        self.check_claim(&tree.head, None)?;
-        self.check_key(&tree)?;
-        self.deps.catalogue.check_quota(Some(&tree.name), 1)?;
+        self.names().check_editable(&tree)?;
         Ok(Transaction::new(self, Author::Command, TransactionBase::Head(Box::new(tree))))
     }
 
@@ -92,7 +94,7 @@ impl Fs {
     #[boxed]
     pub async fn begin_removal(&self, tree: EditableTree, paths: &[Vec<String>]) -> Result<Transaction> {
         for path in paths {
-            self.check_removal(&tree.head, path).await?;
+            self.names().check_removal(&tree.head, path).await?;
         }
         Ok(Transaction::new(self, Author::Command, TransactionBase::Head(Box::new(tree))))
     }
@@ -121,7 +123,7 @@ impl Fs {
         if let Some(kind) = author.kind() {
             volume
                 .check_journal(&*volume.state.lock().await, &tree, kind)
-                .inspect_err(|why| self.note_if_claimed(why))?;
+                .inspect_err(|why| self.names().note_if_claimed(why))?;
         }
         Ok(Transaction::new(self, author, TransactionBase::Head(Box::new(tree))))
     }
@@ -144,14 +146,15 @@ impl Fs {
     #[boxed]
     pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
         let mut transaction = self.begin_new(name).await?;
-        self.past().carry_device_files(&source.name, name).await?;
+        self.carry_device_files(&source.name, name).await?;
         // A copy of a two-way name is an ordinary name, without the two-way state.
         let root = if path.is_empty() && !source.head.lineage.has_state {
             NewRoot::Copy(Box::new(source.head.clone()))
         } else {
-            self.check_key(source)?;
-            let LocatedEntry { path, link, .. } = self.locate_entry(source, path).await?;
-            let attributes = self.attributes_for_other_tree(source, &path, async { None }).await?;
+            self.names().check_key(source)?;
+            let LocatedEntry { path, link, .. } = self.trees().locate_entry(source, path).await?;
+            let attributes =
+                self.trees().attributes_for_other_tree(source, &path, async { None::<(EditableTree, _)> }).await?;
             NewRoot::Folder {
                 root: TreeRoots { content: link.cid, attributes: attributes.map(|link| link.cid) },
                 old: None,
@@ -159,7 +162,7 @@ impl Fs {
             }
         };
         let copied =
-            self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.past().policy_of(of));
+            self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.names().policy_of(of));
         transaction.change_whole(|whole| {
             whole.root = root;
             whole.copied = copied;
@@ -200,7 +203,7 @@ impl Fs {
         let (mut shared, mut is_fresh) = (SharedName::default(), None);
         if let Some(name) = &request.name {
             if catalogue.by_name(name).is_empty() {
-                self.check_joined().await?;
+                self.names().check_joined().await?;
             }
             if !request.wait.local && !matches!(request.parent, TreeParent::Given(_)) {
                 self.deps.locate.discovered().await;
@@ -221,11 +224,12 @@ impl Fs {
             TreeParent::Given(parent) => parent.clone(),
         };
         let nearest = if matches!(request.parent, TreeParent::Given(_)) { &parent } else { &own };
-        let previous = shared.previous(&self.local(), nearest).or_else(|| shared.previous(&self.local(), &parent));
-        let policy = self.inherited(&shared, &parent).unwrap_or_default();
+        let previous =
+            shared.previous(&self.names().local(), nearest).or_else(|| shared.previous(&self.names().local(), &parent));
+        let policy = self.names().inherited(&shared, &parent).unwrap_or_default();
         catalogue.check_quota(request.name.as_deref(), request.keep.or(policy.keep).unwrap_or(policy.versions()))?;
 
-        let continued = self.continued(&shared, &parent).filter(|_| parent != VersionParent::Everything);
+        let continued = self.names().continued(&shared, &parent).filter(|_| parent != VersionParent::Everything);
         let heads: Vec<_> = match continued {
             Some(line) => line.heads().collect(),
             None if parent == VersionParent::Everything => shared.active().flat_map(|line| line.heads()).collect(),
@@ -237,7 +241,7 @@ impl Fs {
         let wrapped = heads.iter().find_map(|head| head.wrapped_key);
         let wrapped = wrapped.or_else(|| continued.into_iter().chain(known).find_map(last_key));
         let inherited = heads.iter().map(|head| head.replicas).max();
-        let line = self.continued(&shared, &parent);
+        let line = self.names().continued(&shared, &parent);
         let is_set = line.is_some_and(|line| catalogue.copy_setting(line).is_some());
         // A synced folder inherits a number of copies below the default. An add raises it to the default, unless the
         // number was set explicitly.
@@ -264,8 +268,8 @@ impl Fs {
     /// Returns the key for a new version, if encryption is `requested` or the name is already encrypted. A name keeps
     /// its key until the network key is rotated, so that its versions share chunks.
     fn key_for(&self, wrapped: Option<WrappedKey>, requested: bool) -> Option<ContentKey> {
-        let known = wrapped.and_then(|wrapped| self.unwrap_key(&wrapped));
-        let current = known.filter(|key| self.wrap_key(key) == wrapped).map(|root| root.key);
+        let known = wrapped.and_then(|wrapped| self.trees().unwrap_key(&wrapped));
+        let current = known.filter(|key| self.trees().wrap_key(key) == wrapped).map(|root| root.key);
         current.or_else(|| (requested || wrapped.is_some()).then(|| ContentKey::new(rand::random())))
     }
 
@@ -274,7 +278,7 @@ impl Fs {
     /// # Errors
     /// [`FsError::BadName`] if it is not a valid name.
     pub fn valid_name(&self, name: &str) -> Result<String> {
-        let name = self.published_form(name);
+        let name = self.names().published_form(name);
         match check_name(&name) {
             Ok(()) => Ok(name),
             Err(why) => Err(FsError::BadName { name, why }),

@@ -10,16 +10,16 @@ use p2p_protocol::{
 
 use super::Transaction;
 use crate::{
-    Fs, Result,
-    trees::{DraftNodes, TreeRoots},
-    writer::commit::{CopyWait, NewRoot},
+    Result,
+    trees::{CopyWait, DraftNodes, TreeRoots},
+    writer::{Writer, commit::NewRoot},
 };
 
 /// Stores the chunks of a tree, and protects them from garbage collection until it is finished or dropped.
 #[derive(derive_more::Debug)]
 #[debug("ChunkStaging({:?})", nodes.name)]
 pub struct ChunkStaging {
-    fs: Fs,
+    writer: Writer,
     nodes: DraftNodes<FetchJob>,
     job: ReplicationJob,
 }
@@ -28,8 +28,8 @@ impl Transaction {
     /// Begins to store chunks with the name's key and number of copies. Fails if the store is not writable.
     #[boxed]
     pub async fn stage_chunks(&self) -> Result<ChunkStaging> {
-        let nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
-        ChunkStaging::begin(&self.fs, nodes, self.wait, self.replicas()).await
+        let nodes = self.writer.trees().new_nodes(self.name(), self.replicas(), self.key());
+        ChunkStaging::begin(&self.writer, nodes, self.wait, self.replicas()).await
     }
 
     /// Sets the whole tree to a staged file, link or folder with the file name `label`.
@@ -40,9 +40,14 @@ impl Transaction {
 }
 
 impl ChunkStaging {
-    pub(crate) async fn begin(fs: &Fs, nodes: DraftNodes<FetchJob>, wait: CopyWait, replicas: u8) -> Result<Self> {
-        fs.deps.locate.discovered().await;
-        Ok(Self { fs: fs.clone(), nodes, job: fs.begin_job(wait.replication(replicas)).await? })
+    pub(crate) async fn begin(
+        writer: &Writer,
+        nodes: DraftNodes<FetchJob>,
+        wait: CopyWait,
+        replicas: u8,
+    ) -> Result<Self> {
+        writer.deps.locate.discovered().await;
+        Ok(Self { writer: writer.clone(), nodes, job: writer.trees().begin_job(wait.replication(replicas)).await? })
     }
 
     /// Returns the profile with which the chunks must be made.
@@ -61,7 +66,12 @@ impl ChunkStaging {
     /// chunks.
     #[boxed]
     pub async fn adopt(&self, link: DagLink) -> bool {
-        self.fs.confirm_in(&self.nodes, ChildLink { cid: link.cid, tsize: link.tsize }, &self.job).await.is_ok()
+        self.writer.lend_reserve(&self.nodes.name, &self.job).await;
+        self.writer
+            .trees()
+            .confirm_in(&self.nodes, ChildLink { cid: link.cid, tsize: link.tsize }, &self.job)
+            .await
+            .is_ok()
     }
 
     /// Waits for the copies.

@@ -202,7 +202,7 @@ impl PatchWriter<'_> {
         let profile = self.transaction.profile();
         let leaf = match bytes.len() {
             ..=SMALL_LEAF_BYTES => profile.leaf(bytes),
-            _ => self.transaction.fs.deps.blocking.run(move || profile.leaf(bytes)).await?,
+            _ => self.transaction.writer.deps.blocking.run(move || profile.leaf(bytes)).await?,
         };
         let (link, chunk) = leaf.ok_or_else(|| FsError::TooLarge(self.transaction.name().to_owned()))?;
         self.job.submit(chunk).await?;
@@ -223,15 +223,19 @@ impl Transaction {
         if patch.size() > MAX_FILE_BYTES {
             return Err(FsError::TooLarge(self.name().to_owned()));
         }
-        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        let job = self.writer.deps.replicate.begin_staging(self.staging()).await;
         let mut plan = PatchPlan { patch, parts: Vec::new(), offset: 0, leaves: 0, style: None };
         if let Some(base) = base.filter(|base| base.key == self.key()) {
             plan.follow(base, self.name()).await?;
             if is_final && let FileStanding::Staged(origin) = &base.token.standing {
                 let origin = origin.as_ref().and_then(|origin| Cid::from_bytes(origin).ok());
-                let mut nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
+                let mut nodes = self.writer.trees().new_nodes(self.name(), self.replicas(), self.key());
                 nodes.source = nodes.source.impatient();
-                self.fs.confirm_gained(&nodes, (origin.map(Into::into), base.link.cid.into()), (&job, false)).await?;
+                self.writer.lend_reserve(&nodes.name, &job).await;
+                self.writer
+                    .trees()
+                    .confirm_gained(&nodes, (origin.map(Into::into), base.link.cid.into()), (&job, false))
+                    .await?;
             }
         }
         if self.key().is_none() {

@@ -33,14 +33,16 @@ use tokio::{io::AsyncRead, sync::watch};
 
 use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
     names::{
         login::{SpaceClaim, SpaceMeter},
+        opening::attribute_root,
         view::FsEntry,
     },
-    trees::{TreePath, attribute_root, check_new_path, composed_path, join_path},
+    trees::{TreePath, check_new_path, composed_path, join_path},
     writer::{
+        Writer,
         commit::{NewRoot, WholeTree},
         volume::Volume,
     },
@@ -101,7 +103,7 @@ impl Transaction {
         mut read: ReadOptions,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
-        let deps = self.fs.deps.clone();
+        let deps = self.writer.deps.clone();
         read.preserve |= self.preserves();
         let is_convergent = self.whole().is_some_and(|whole| whole.request.key == KeyChoice::Convergent);
         match &source {
@@ -160,10 +162,10 @@ impl Transaction {
         rules.patterns = Some(Vec::new());
         if let Some(previous) = self.readable_previous(whole) {
             if needed.patterns {
-                rules.patterns = Some(self.fs.stored_patterns(previous).await?);
+                rules.patterns = Some(self.writer.names().stored_patterns(previous).await?);
             }
             if needed.modes {
-                rules.modes = Some(self.fs.stored_modes(previous).await?);
+                rules.modes = Some(self.writer.names().stored_modes(previous).await?);
             }
         }
         Ok(rules)
@@ -176,17 +178,20 @@ impl Transaction {
     #[boxed]
     pub async fn patterns_below(&self, path: &[String]) -> Result<Vec<String>> {
         let TransactionBase::Head(tree) = &self.base else { return Ok(Vec::new()) };
-        Ok(p2p_node_content::scanner::patterns_below(&self.fs.stored_patterns(&tree.head).await?, path))
+        Ok(p2p_node_content::scanner::patterns_below(&self.writer.names().stored_patterns(&tree.head).await?, path))
     }
 
     /// Returns the attribute tree of a whole tree's previous version, if the new version can link to it.
     pub(crate) fn previous_attributes(&self) -> Option<Cid> {
-        let previous = self.fs.open_version(self.whole()?.previous.clone()?).ok()?;
+        let previous = self.writer.names().open_version(self.whole()?.previous.clone()?).ok()?;
         attribute_root(&previous.head).filter(|_| previous.content_key() == self.key())
     }
 
     fn readable_previous<'a>(&self, whole: &'a WholeTree) -> Option<&'a Publication> {
-        whole.previous.as_ref().filter(|old| old.is_content() && self.fs.open_version((*old).clone()).is_ok())
+        whole
+            .previous
+            .as_ref()
+            .filter(|old| old.is_content() && self.writer.names().open_version((*old).clone()).is_ok())
     }
 
     /// If a whole tree replaces a private or executable file, stages an attribute tree with that mode for a writer
@@ -194,7 +199,7 @@ impl Transaction {
     pub(crate) async fn stage_previous_mode(&self) -> Result<Option<Cid>> {
         let Some(previous) = self.whole().and_then(|whole| self.readable_previous(whole)) else { return Ok(None) };
         let read = async {
-            let mut root = self.fs.view_in(previous.clone(), Vec::new()).await?;
+            let mut root = self.writer.names().view_in(previous.clone(), Vec::new()).await?;
             root.view.note_mode(&[], &mut root.entry).await;
             Result::<_>::Ok(root.entry.annotation.metadata.mode.filter(|_| !root.entry.is_directory()))
         };
@@ -207,13 +212,13 @@ impl Transaction {
             _ => read.await.unwrap_or_else(|_| AttributeNode::unknown().own.mode),
         };
         let Some(mode) = mode.and_then(|mode| notable_mode(mode, false)) else { return Ok(None) };
-        let mut nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
+        let mut nodes = self.writer.trees().new_nodes(self.name(), self.replicas(), self.key());
         let own = EntryAttributes { mode: Some(mode), ..EntryAttributes::default() };
         let leaf = nodes.write_leaf(own.encode().unwrap_or_default())?;
         let mut directory = DirectoryEditor::default();
         nodes.valid(directory.set(OWN_ATTRIBUTES, Some(leaf)))?;
         let root = nodes.write(directory).await?;
-        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        let job = self.writer.deps.replicate.begin_staging(self.staging()).await;
         job.submit_nodes(nodes.made.into_values().collect()).await?;
         job.finish().await?;
         Ok(Some(root.cid))
@@ -244,9 +249,9 @@ impl Transaction {
     /// one: it merges folders, so such files stay unchanged.
     pub fn previous_version(&self) -> Arc<dyn PreviousVersion> {
         let previous = self.whole().and_then(|whole| whole.previous.as_ref());
-        let earlier = previous.and_then(|previous| self.fs.unwrap_key(&previous.wrapped_key?));
+        let earlier = previous.and_then(|previous| self.writer.trees().unwrap_key(&previous.wrapped_key?));
         Arc::new(EarlierTree {
-            inspect: self.fs.deps.inspect.clone(),
+            inspect: self.writer.deps.inspect.clone(),
             reference: previous.map(|of| format!("{}/{}@{}", of.publisher, self.name(), of.version)),
             key_differs: earlier.map(|root| root.key) != self.key(),
         })
@@ -259,8 +264,8 @@ impl Transaction {
     #[boxed]
     pub async fn link_to(&self, root: Cid, size: u64) -> Result<ChildLink> {
         let nodes = match &self.base {
-            TransactionBase::Head(tree) => self.fs.nodes(tree),
-            TransactionBase::Whole(_) => self.fs.new_nodes(self.name(), self.replicas(), self.key()),
+            TransactionBase::Head(tree) => self.writer.trees().nodes(&**tree),
+            TransactionBase::Whole(_) => self.writer.trees().new_nodes(self.name(), self.replicas(), self.key()),
         };
         nodes.link_to(root, Some(size)).await
     }
@@ -277,14 +282,14 @@ impl Transaction {
         annotation: Option<AnnotationMaker>,
     ) -> Result<StagedFile> {
         check_new_path(self.name(), path)?;
-        self.fs.check_limited_path(path)?;
-        let upload = UploadNote(self.fs.volume(self.name()), composed_path(path));
+        self.writer.check_limited_path(path)?;
+        let upload = UploadNote(self.writer.volume(self.name()), composed_path(path));
         lock(&upload.0.uploads).push(upload.1.clone());
         let chunker = ChunkerKind::for_versions(self.key().is_some());
         let options = (ReadOptions { chunker, key: self.key(), ..ReadOptions::default() }, self.staging());
         let shown = join_path(self.name(), path);
-        let meter = SpaceMeter::new(&self.fs);
-        let staged = self.fs.deps.ingest.stage_stream(meter.watch(reader), &shown, options, annotation).await;
+        let meter = SpaceMeter::new(self.writer.names());
+        let staged = self.writer.deps.ingest.stage_stream(meter.watch(reader), &shown, options, annotation).await;
         let ((link, report), space) = meter.finish(staged.map_err(FsError::from))?;
         Ok(StagedFile { link, report, space, _upload: Some(upload) })
     }
@@ -297,7 +302,7 @@ impl Transaction {
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let (root, link) =
             annotation.wrap(file.content, &self.profile()).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
-        let mut space = self.fs.claim_space();
+        let mut space = self.writer.names().claim_space();
         space.grow(root.len() as u64)?;
         Ok(StagedFile { space, ..self.stage_root(root, link).await? })
     }
@@ -323,7 +328,7 @@ impl Transaction {
     }
 
     async fn stage_root(&self, root: Chunk, link: DagLink) -> Result<StagedFile> {
-        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        let job = self.writer.deps.replicate.begin_staging(self.staging()).await;
         job.submit(root).await?;
         Ok(StagedFile::new(link, job.finish().await?))
     }
@@ -338,7 +343,7 @@ impl Transaction {
     }
 }
 
-impl Fs {
+impl Writer {
     /// Returns the service that verifies archives, which stores nothing.
     pub fn archives(&self) -> &p2p_node_content::import::ImportService {
         &self.deps.import

@@ -18,8 +18,10 @@ use p2p_protocol::{
 };
 
 use super::{
-    content::{DescribedLink, describe, is_same_content, with_logs},
+    DescribedLink,
+    content::{describe, with_logs},
     draw::DrawnTree,
+    is_same_content,
 };
 use crate::{
     Result,

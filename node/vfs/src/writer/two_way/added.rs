@@ -15,9 +15,11 @@ use p2p_protocol::{
 };
 
 use crate::{
-    Fs,
-    names::folder_base::{self, FolderId},
-    trees::EditableTree,
+    names::{
+        folder_base::{self, FolderId},
+        opening::EditableTree,
+    },
+    writer::Writer,
 };
 
 /// The record files, in a directory next to the scratch directory. Each holds the blocks of the version vector and of
@@ -58,7 +60,7 @@ fn decode(groups: Vec<SealedBlocks>, key: Option<&ContentKey>) -> Option<TwoWayS
     TwoWayState::from_directories(seen, directories).ok()
 }
 
-impl Fs {
+impl Writer {
     fn added_path(&self, name: &str, base: &BaseVersion) -> PathBuf {
         let hash = blake3::hash(&[name.as_bytes(), &base.to_bytes()].concat());
         self.deps.scratch.with_file_name(ADDED.name).join(&hash.to_hex()[..32])

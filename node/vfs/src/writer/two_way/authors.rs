@@ -8,13 +8,13 @@ use p2p_protocol::{catalogue::Publication, two_way::VersionVector};
 use tokio::time::{Instant, timeout_at};
 
 use super::merge::FOUNDING_LABEL;
-use crate::Fs;
+use crate::writer::Writer;
 
 /// Time limit for the lookup, because a list of versions must not wait for an offline machine.
 const READING_TIME: Duration = Duration::from_secs(1);
 const CONCURRENT_READS: usize = 16;
 
-impl Fs {
+impl Writer {
     /// Returns the label of the device that wrote each of `versions`, where it is known. The versions belong to one
     /// name and are given newest first.
     #[boxed]
@@ -23,7 +23,7 @@ impl Fs {
         let read = |version| async move { timeout_at(deadline, self.vector_of(version)).await.ok()?.ok() };
         let reads = Vec::from_iter(versions.iter().map(read));
         let mut vectors = stream::iter(reads).buffered(CONCURRENT_READS);
-        let shared = self.named(versions.first().and_then(|newest| newest.name.as_deref()).unwrap_or_default());
+        let shared = self.names().named(versions.first().and_then(|newest| newest.name.as_deref()).unwrap_or_default());
         let machines: HashSet<_> = shared.versions().map(|version| self.label_in_state(&version.publisher)).collect();
         let device = |news: VersionVector| {
             Some(news.last_label().filter(|label| *label != FOUNDING_LABEL && !machines.contains(*label))?.to_owned())

@@ -12,18 +12,19 @@ use p2p_protocol::{
 };
 
 use super::{
-    EntryReader, TwoWaySnapshot, TwoWayVersions,
+    EntryReader, MergedState, TwoWaySnapshot, TwoWayVersions,
     draw::DrawnTree,
-    merge::{MergedState, WriterRun, outweighs, state_root},
+    merge::{WriterRun, outweighs, state_root},
     stored::StateBlocks,
 };
 use crate::{
     Result,
     error::FsError,
-    history::rewrites::RewriteWatch,
-    trees::{DraftNodes, EditableTree, TreeRoots},
+    names::opening::EditableTree,
+    trees::{CopyWait, DraftNodes, TreeRoots},
     writer::{
-        commit::{BaseTrust, CommitTarget, CopyWait, Receipt, VersionChoices, VersionCommit},
+        commit::{BaseTrust, CommitTarget, Receipt, VersionChoices, VersionCommit},
+        hooks::{FinishedCommit, ReplacedFiles},
         volume::{Publisher, Volume},
     },
 };
@@ -61,6 +62,7 @@ pub struct TwoWayCommit<'a> {
     writer: Option<WriterRun>,
     /// The label of the device that made the writes, or `None` for this machine.
     pub(super) device: Option<String>,
+    pub(super) replaced: Option<ReplacedFiles>,
     /// Set by a writer that has just sent every chunk of the entries that it adds.
     pub sent: Option<SentCopies>,
 }
@@ -94,16 +96,16 @@ impl<'a> TwoWayCommit<'a> {
         mut publisher: Box<dyn DerefMut<Target = Publisher> + Send + Sync + 'a>,
         wishes: TwoWayWishes,
     ) -> Result<Self> {
-        let fs = &volume.fs;
+        let writer = &volume.writer;
         let name = volume.published_name();
-        fs.deps.catalogue.wait_for_first_catalogue_sync().await;
-        let versions = fs.two_way_versions(&name);
+        writer.deps.catalogue.wait_for_first_catalogue_sync().await;
+        let versions = writer.two_way_versions(&name);
         publisher.check_shelf();
         let state = &mut publisher.two_way;
         match &versions {
             Some(versions) => match volume.merge(state, versions).await {
                 // Every version's state is lost, and the user has agreed to start from an empty state.
-                Err(why) if wishes.replaces_heads && fs.is_lost(&why) => state.is_unpublished = true,
+                Err(why) if wishes.replaces_heads && writer.trees().is_lost(&why) => state.is_unpublished = true,
                 merged => merged?,
             },
             None if wishes.founds => volume.found(state).await?,
@@ -113,38 +115,47 @@ impl<'a> TwoWayCommit<'a> {
         let mut parents: Vec<_> = merged.chain(&state.founded_on).cloned().collect();
         let heads: Vec<_> = versions.iter().flat_map(TwoWayVersions::heads).chain(&state.founded_on).cloned().collect();
         let inherited = heads.iter().map(|head| head.replicas).max();
-        let replicas = wishes.replicas.or(inherited).unwrap_or(fs.deps.replicas);
+        let replicas = wishes.replicas.or(inherited).unwrap_or(writer.deps.replicas);
 
-        let shared = fs.writable(&name);
+        let shared = writer.names().writable(&name);
         // A name stays encrypted even if it is added anew.
         let was_sealed = shared.versions().any(|version| !version.removed && version.wrapped_key.is_some());
-        let has_key =
-            |version: &Publication| fs.open_version(version.clone()).is_ok_and(|of| of.content_key() == state.key);
+        let has_key = |version: &Publication| {
+            writer.names().open_version(version.clone()).is_ok_and(|of| of.content_key() == state.key)
+        };
         let needs_key = match &state.key {
             None => wishes.encrypts || was_sealed,
-            key => *key != fs.name_key(&name) && !parents.iter().any(|old| !fs.has_old_key(old) && has_key(old)),
+            key => {
+                *key != writer.name_key(&name) && !parents.iter().any(|old| !writer.has_old_key(old) && has_key(old))
+            }
         };
         if needs_key {
             let mut sealed = TwoWayState::clone(&state.layout.state);
-            let keys = [state.key.clone(), fs.name_key(&name)];
+            let keys = [state.key.clone(), writer.name_key(&name)];
             if let Err(why) = volume.reseal(&mut sealed, &TwoWayState::default(), keys, replicas).await {
                 // This state can never be published, because its content is lost. Discard it, and let the next merge
                 // find what remains.
-                if fs.is_lost(&why) {
+                if writer.trees().is_lost(&why) {
                     *state = MergedState::default();
                 }
                 return Err(why);
             }
-            state.set(sealed, fs.name_key(&name));
+            state.set(sealed, writer.name_key(&name));
             state.is_unpublished = true;
         }
 
         parents.extend(heads.into_iter().filter(|head| wishes.replaces_heads && !state.has_merged(head)));
         // If this machine also synced a folder one way under this name, adopt that history.
-        let synced = shared.active().map(|line| line.current()).filter(|head| fs.is_synced_one_way_here(head));
+        let synced =
+            shared.active().map(|line| line.current()).filter(|head| writer.names().is_synced_one_way_here(head));
         parents.extend(synced.filter(|_| wishes.founds).cloned());
-        let sequence = shared.versions().filter_map(|own| fs.own_claim(own)).map(|own| own.sequence).max().unwrap_or(0);
-        let nodes = fs.new_nodes(&name, replicas, state.key.clone());
+        let sequence = shared
+            .versions()
+            .filter_map(|own| writer.names().own_claim(own))
+            .map(|own| own.sequence)
+            .max()
+            .unwrap_or(0);
+        let nodes = writer.trees().new_nodes(&name, replicas, state.key.clone());
         publisher.shelve_if_large(volume);
         Ok(Self {
             volume,
@@ -157,27 +168,28 @@ impl<'a> TwoWayCommit<'a> {
             replicas,
             writer: None,
             device: None,
+            replaced: None,
             sent: None,
         })
     }
 
     /// Returns the state that the commit changes.
     pub fn snapshot(&self) -> TwoWaySnapshot {
-        let (fs, state) = (&self.volume.fs, self.state());
+        let (writer, state) = (&self.volume.writer, self.state());
         let heads = self.versions.iter().flat_map(TwoWayVersions::heads);
         let fault = |head: &Publication| {
             let malformed = state.refused.get(&state_root(head)?).map(|why| format!("it is malformed ({why})"));
             let unread = state.unavailable.get(&state_root(head)?).map(|why| format!("it cannot be read yet ({why})"));
             Some((head.clone(), malformed.or(unread)?))
         };
-        let is_partial = state.unavailable.values().any(|why| !fs.is_lost(why));
+        let is_partial = state.unavailable.values().any(|why| !writer.trees().is_lost(why));
         TwoWaySnapshot {
             layout: state.layout.clone(),
-            reader: EntryReader { fs: fs.clone(), nodes: self.nodes.clone().into() },
+            reader: EntryReader { writer: writer.clone(), nodes: self.nodes.clone().into() },
             replicas: self.replicas,
             is_published: !state.is_unpublished,
             is_partial,
-            is_complete: !is_partial && fs.is_all_connected(),
+            is_complete: !is_partial && writer.trees().attendance().is_all_connected(),
             unmerged: heads.filter_map(fault).collect(),
         }
     }
@@ -185,7 +197,7 @@ impl<'a> TwoWayCommit<'a> {
     /// Returns an empty change set for this commit.
     pub fn write(&mut self) -> StateWrite {
         let run = *self.writer.insert(self.publisher.two_way.take_writer(&self.device));
-        StateWrite::new(self.state().layout.state.clone(), self.volume.fs.state_writer(run.id, self.device.clone()))
+        StateWrite::new(self.state().layout.state.clone(), self.volume.writer.state_writer(run.id, self.device.clone()))
     }
 
     /// Applies the change set `write`, which finalises the state.
@@ -206,13 +218,14 @@ impl<'a> TwoWayCommit<'a> {
     /// chunks need no renewal. Content that is not in the base is replicated before publishing, so a much larger head
     /// is preferred.
     pub(super) fn bases(&self) -> Vec<EditableTree> {
-        let fs = &self.volume.fs;
+        let writer = &self.volume.writer;
         let is_usable = |old: &&Publication| {
             (self.versions.is_none() || self.state().has_merged(old))
-                && BaseTrust::of(fs, old, self.replicas) == BaseTrust::Trusted
+                && BaseTrust::of(writer, old, self.replicas) == BaseTrust::Trusted
         };
         let is_head = |old: &Publication| self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| head == old);
-        let trees = self.parents.iter().filter(is_usable).filter_map(|old| fs.open_version(old.clone()).ok());
+        let trees =
+            self.parents.iter().filter(is_usable).filter_map(|old| writer.names().open_version(old.clone()).ok());
         let mut trees = trees.filter(|tree| tree.content_key() == self.state().key);
         let mut bases = Vec::from_iter(trees.next());
         for tree in trees.take_while(|tree| is_head(&tree.head)) {
@@ -224,14 +237,14 @@ impl<'a> TwoWayCommit<'a> {
 
     /// Returns the writer's `sent` record, if it covers all content of the new version that is not in `base`.
     async fn sent_beyond(&self, base: Option<&EditableTree>) -> Option<SentCopies> {
-        let fs = &self.volume.fs;
+        let writer = &self.volume.writer;
         let sent = self.sent?;
         let state = &self.state().layout.state;
         let Some(base) = base else { return self.parents.is_empty().then_some(sent) };
         // Directories that are reused from the cached tree must be in `base`, so that tree must be the base's.
         self.state().drawn.link(0).filter(|top| top.cid == base.root())?;
         let is_sole_head = self.versions.as_ref()?.heads().eq([&base.head]);
-        let has_all = fs.vector_of(&base.head).await.ok()? == state.seen && !self.state().is_unpublished;
+        let has_all = writer.vector_of(&base.head).await.ok()? == state.seen && !self.state().is_unpublished;
         (is_sole_head && has_all).then_some(sent)
     }
 
@@ -239,7 +252,7 @@ impl<'a> TwoWayCommit<'a> {
     /// kept, because it is then the last copy and a folder can repair the versions from it.
     async fn merge_anew(&mut self) {
         let mut fresh = MergedState::default();
-        if let Some(versions) = self.volume.fs.two_way_versions(&self.nodes.name)
+        if let Some(versions) = self.volume.writer.two_way_versions(&self.nodes.name)
             && Box::pin(self.volume.merge(&mut fresh, &versions)).await.is_err()
         {
             return;
@@ -250,7 +263,7 @@ impl<'a> TwoWayCommit<'a> {
     async fn publish(&mut self, layout: Arc<StateLayout>) -> Result<Receipt> {
         let mut bases = self.bases().into_iter();
         let base = bases.next();
-        let can_do_without = base.is_some() && self.volume.fs.deps.locate.reachable() > 0;
+        let can_do_without = base.is_some() && self.volume.writer.deps.locate.reachable() > 0;
         let mut receipt = Box::pin(self.publish_on(base, layout.clone())).await;
         for base in bases {
             // Try the next base, because another head may have files whose only holder has left.
@@ -271,7 +284,7 @@ impl<'a> TwoWayCommit<'a> {
     }
 
     async fn publish_on(&mut self, base: Option<EditableTree>, layout: Arc<StateLayout>) -> Result<Receipt> {
-        let fs = &self.volume.fs;
+        let writer = &self.volume.writer;
         let name = self.nodes.name.clone();
         let wait = self.wishes.wait;
         let target = CommitTarget {
@@ -281,13 +294,13 @@ impl<'a> TwoWayCommit<'a> {
             replicas: self.replicas,
             wait,
         };
-        let mut commit = VersionCommit::new(fs, target);
+        let mut commit = VersionCommit::new(writer, target);
         if let Some(base) = &base {
             match commit.build_on(base).await? {
                 BaseTrust::Trusted => {}
                 // The base may have been freed, so resend the whole state. The other machines must be able to merge it.
                 BaseTrust::Unconfirmed => {
-                    let mut all = fs.new_nodes(&name, self.replicas, self.nodes.key());
+                    let mut all = writer.trees().new_nodes(&name, self.replicas, self.nodes.key());
                     StateBlocks::default().write(&mut all, &layout.state, Vec::new()).await?;
                     commit.resend(all.made.into_values());
                 }
@@ -305,20 +318,22 @@ impl<'a> TwoWayCommit<'a> {
         }
         let (draft, report) = commit.store(&self.nodes, roots, ContentKind::Directory).await?;
         // The name was removed meanwhile, or another machine has made it two-way first.
-        if self.versions.is_some() != fs.two_way_versions(&name).is_some() {
+        if self.versions.is_some() != writer.two_way_versions(&name).is_some() {
             return Err(PublishError::Outdated(name).into());
         }
 
-        let is_alone = wait.local || fs.deps.locate.reachable() == 0 && !fs.is_all_connected();
+        let is_alone =
+            wait.local || writer.deps.locate.reachable() == 0 && !writer.trees().attendance().is_all_connected();
         // Do not mark the version provisional if a head cannot be merged, because it could never become current over
         // that head.
         let has_rival = self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| state.refuses(head));
         // The mark carries the journal's sequence number, and makes the version's retention go by time.
-        let writer = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
-        let new = commit.finish(draft, Some(writer), !is_alone || has_rival)?;
+        let mark = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
+        let mut new = commit.finish(draft, Some(mark), !is_alone || has_rival)?;
+        new.replaced = self.replaced.take();
         let TwoWayWishes { keep, replicas: copies, .. } = self.wishes;
         let choices = VersionChoices { keep, copies, preserve: Some(true), ..VersionChoices::default() };
-        let publication = new.publish(fs, choices).await?;
+        let publication = new.publish(writer, choices).await?;
 
         let state = &mut self.publisher.two_way;
         state.layout = layout;
@@ -339,7 +354,7 @@ impl<'a> PreparedCommit<'a> {
     /// # Errors
     /// Fails if it cannot be stored or published. Its dots are then never used again.
     pub fn commit(self) -> BoxFuture<'a, Result<Option<Receipt>>> {
-        let fs = &self.commit.volume.fs;
+        let writer = &self.commit.volume.writer;
         let wait = self.commit.wishes.wait;
         let is_news = self.is_news;
         let changed_heads = self.changed_heads();
@@ -348,10 +363,10 @@ impl<'a> PreparedCommit<'a> {
             if !is_news {
                 return Ok(None);
             }
-            let receipt = fs.confirm(receipt, wait).await;
-            if let Some(name) = &receipt.publication.name {
-                RewriteWatch { fs, name }.examine(&changed_heads, &receipt.publication, None).await;
-            }
+            let receipt = writer.confirm(receipt, wait).await;
+            writer
+                .after_commit(FinishedCommit { heads: &changed_heads, version: &receipt.publication, drive: None })
+                .await;
             Ok(Some(receipt))
         }
         .boxed()
@@ -379,7 +394,7 @@ impl<'a> PreparedCommit<'a> {
             match &receipt {
                 Ok(_) => commit.publisher.two_way.writers.extend(commit.writer.map(|run| (commit.device.take(), run))),
                 // The state may have entries of a version that was dropped and freed since it was merged.
-                Err(why) if commit.volume.fs.is_lost(why) => commit.merge_anew().await,
+                Err(why) if commit.volume.writer.trees().is_lost(why) => commit.merge_anew().await,
                 Err(_) => {}
             }
             Ok(Receipt { before, ..receipt? })

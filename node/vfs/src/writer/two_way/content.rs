@@ -20,7 +20,7 @@ use p2p_protocol::{
     two_way::{DatabaseLog, EntryContent, StateKind, group_id, is_git_object},
 };
 
-use crate::{Fs, Result, error::FsError, trees::DraftNodes};
+use crate::{Result, error::FsError, trees::DraftNodes, writer::Writer};
 
 /// What a link of a tree leads to.
 pub(crate) enum DescribedLink {
@@ -150,7 +150,7 @@ pub enum StoredMember {
 #[derive(Clone, derive_more::Debug)]
 #[debug("EntryReader({:?})", nodes.name)]
 pub struct EntryReader {
-    pub(super) fs: Fs,
+    pub(super) writer: Writer,
     pub(super) nodes: Arc<DraftNodes<FetchJob>>,
 }
 
@@ -241,13 +241,13 @@ impl EntryReader {
         let DraftNodes { name, source, .. } = &*self.nodes;
         let source = if is_bulk { source.clone().in_bulk() } else { source.clone() };
         let root = self.nodes.read(link.cid).await.map_err(|why| why.to_string())?;
-        let file = ResolvedNode::new(root, self.fs.local(), name.clone(), None, source);
+        let file = ResolvedNode::new(root, self.writer.names().local(), name.clone(), None, source);
         let file = file.map_err(|why| why.to_string())?;
         if let DagNode::Symlink { target, .. } = file.node() {
             return Ok(StoredMember::Link(target.clone()));
         }
         let metadata = file.node().metadata();
-        let bytes = self.fs.deps.export.download(file, name, sources).map_err(|why| why.to_string())?;
+        let bytes = self.writer.deps.export.download(file, name, sources).map_err(|why| why.to_string())?;
         Ok(StoredMember::File(metadata, bytes.map_err(|why| why.to_string()).boxed()))
     }
 }

@@ -17,16 +17,17 @@ use super::{
     TwoWayCommit, TwoWayName, TwoWayWishes,
     absorb::{TreeAbsorber, TreeAuthor},
     draw::DrawnTree,
-    groups::{repositories_in, reset_for},
+    groups::reset_for,
+    repositories_in,
     reseal::Resealer,
 };
 use crate::{
     Result,
     error::FsError,
-    names::{database::database_of_log, view::View},
-    trees::{EditableTree, PathMoves, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
+    names::{database::database_of_log, opening::EditableTree, view::View},
+    trees::{CopyWait, PathMoves, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
     writer::{
-        commit::{CopyWait, EditSource, Receipt, VersionRemark, deleted},
+        commit::{EditSource, Receipt, VersionRemark},
         transaction::{TreeParent, TreeRequest},
         volume::{Publisher, Volume},
     },
@@ -52,22 +53,23 @@ impl Volume {
         }
         commit.device = source.device().map(str::to_owned);
         let seen = commit.draw().await?;
-        let merged = View::of_nodes(&self.fs, commit.nodes.clone(), seen.root(), tree.clone());
+        let merged = View::of_nodes(self.writer.names(), commit.nodes.clone(), seen.root(), tree.clone());
         let groups = &source.extend(&merged, &commit.nodes, groups, &mut admitted).await;
-        let is_journal = matches!(source, EditSource::Journal(..));
+        let is_journal = matches!(source, EditSource::Journal { .. });
         let applied: Vec<_> =
             groups.iter().map(|group| if is_journal { acknowledged(group) } else { group.clone() }).collect();
         let (nodes, root, placed) = apply_groups(&commit.nodes, seen.root(), &applied, admitted).await?;
-        source.check_tried(&self.fs, &placed)?;
+        source.check_tried(&self.writer, &placed)?;
         commit.nodes = nodes;
         let done = groups.iter().zip(&placed).filter(|(_, placed)| placed.is_ok()).flat_map(|(group, _)| group);
         let author = commit.author_of(done.cloned().collect(), &seen).await?;
         match source {
             EditSource::Command(_) => {
                 let changes = diff(&commit.nodes, seen.root(), root).await?;
-                self.fs.past().keep_before_deletion(tree, &deleted(&changes)).await?;
+                commit.replaced = source.replaced(tree, &changes);
             }
-            EditSource::Journal(writer, _) => {
+            EditSource::Journal { writer, replaced, .. } => {
+                commit.replaced = replaced.cloned();
                 commit.sequence = commit.sequence.max(writer.sequence);
                 let mut authored = TreeDraft::new(commit.nodes.clone(), root);
                 commit.publisher.repositories.clear();
@@ -92,7 +94,7 @@ impl Volume {
         key: Option<ContentKey>,
         request: &TreeRequest,
     ) -> Result<Receipt> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         let replaces = request.parent == TreeParent::Everything;
         let TreeRequest { replicas, keep, wait, folder, .. } = *request;
         let wishes =
@@ -101,8 +103,9 @@ impl Volume {
         self.publish_earlier_writes(&mut publisher).await?;
         let mut commit = TwoWayCommit::begin(self, Box::new(publisher), wishes).await?;
         if key != commit.nodes.key() {
-            let [from, to] = [key, commit.nodes.key()].map(|key| fs.new_nodes(&self.name, commit.replicas, key));
-            let job = fs.begin_job(wait.replication(commit.replicas)).await?;
+            let [from, to] =
+                [key, commit.nodes.key()].map(|key| writer.trees().new_nodes(&self.name, commit.replicas, key));
+            let job = writer.trees().begin_job(wait.replication(commit.replicas)).await?;
             root = Resealer { from: &from, to: &to, job: &job }.dag(root, 0, &mut commit.nodes).await?.cid;
             job.finish().await?;
         }
@@ -124,7 +127,9 @@ impl Volume {
             receipt.remarks.push(VersionRemark::MixedIn(Box::new(before)));
         }
         if let Some(folder) = folder {
-            fs.remember_added(&folder, &fs.open_version(receipt.publication.clone())?, root, entries).await;
+            writer
+                .remember_added(&folder, &writer.names().open_version(receipt.publication.clone())?, root, entries)
+                .await;
         }
         Ok(receipt)
     }
@@ -132,9 +137,9 @@ impl Volume {
     /// Makes the files of `version` current. They are written as new changes, because merging the old state would add
     /// nothing.
     pub(crate) async fn restore_two_way(&self, version: Publication) -> Result<Receipt> {
-        let tree = self.fs.open_version(version)?;
+        let tree = self.writer.names().open_version(version)?;
         let request = TreeRequest { parent: TreeParent::Everything, ..TreeRequest::default() };
-        let root = self.fs.link_with_modes(&tree, &[], ChildLink { cid: tree.root(), tsize: 0 }).await?;
+        let root = self.writer.trees().link_with_modes(&tree, &[], ChildLink { cid: tree.root(), tsize: 0 }).await?;
         self.add_to_two_way(root.cid, tree.content_key(), &request).await
     }
 }
@@ -198,7 +203,7 @@ impl TwoWayCommit<'_> {
         author: &TreeAuthor,
         mut write: StateWrite,
     ) -> Result<(Receipt, TwoWayState)> {
-        let fs = &self.volume.fs;
+        let writer = &self.volume.writer;
         let now = self.state().layout.clone();
         let mut has = TreeAbsorber { nodes: &self.nodes, seen, now: &now, author }.run(root, &mut write).await?;
         let replication = self.wishes.wait.replication(self.replicas);
@@ -206,9 +211,9 @@ impl TwoWayCommit<'_> {
         has.seen = prepared.layout.state.seen.clone();
         let mut receipt = prepared.publish().await?;
         if receipt.report.is_none() {
-            let job = fs.begin_job(replication).await?;
-            let unchanged = fs.open_version(receipt.publication.clone())?;
-            confirm_root(&fs.nodes(&unchanged), unchanged.root(), &job).await?;
+            let job = writer.trees().begin_job(replication).await?;
+            let unchanged = writer.names().open_version(receipt.publication.clone())?;
+            confirm_root(&writer.trees().nodes(&unchanged), unchanged.root(), &job).await?;
             receipt.report = Some(job.finish().await?);
         }
         Ok((receipt, has))

@@ -29,13 +29,11 @@ use super::{
     stored::{StateBlocks, read_vector},
 };
 use crate::{
-    Fs, Result,
+    Result,
     error::FsError,
-    trees::{EditableTree, attribute_root, recorded_modes},
-    writer::{
-        commit::{BaseTrust, CopyWait},
-        volume::Volume,
-    },
+    names::opening::{EditableTree, attribute_root},
+    trees::{CopyWait, OpenTree, recorded_modes},
+    writer::{Writer, commit::BaseTrust, volume::Volume},
 };
 
 /// A state whose write counter is further ahead of ours than this is rejected as malformed, so that no machine can
@@ -145,26 +143,26 @@ impl MergedState {
     }
 }
 
-impl Fs {
+impl Writer {
     pub(super) fn state_writer(&self, id: WriterId, device: Option<String>) -> StateWriter {
         let now = now_milliseconds();
         let time = WriteTime { seconds: now / 1000, offset_minutes: local_offset_minutes(now) };
-        StateWriter { id, label: device.unwrap_or_else(|| self.label_in_state(&self.local())), time }
+        StateWriter { id, label: device.unwrap_or_else(|| self.label_in_state(&self.names().local())), time }
     }
 
     pub(super) fn label_in_state(&self, machine: &p2p_protocol::PeerId) -> String {
-        self.label(machine).unwrap_or_else(|| machine.to_string())
+        self.names().label(machine).unwrap_or_else(|| machine.to_string())
     }
 
     pub(super) async fn vector_of(&self, version: &Publication) -> Result<VersionVector> {
         let root = state_root(version).ok_or(InvalidState::Encoding)?;
-        read_vector(&self.nodes(&self.open_version(version.clone())?), root).await
+        read_vector(&self.trees().nodes(&self.names().open_version(version.clone())?), root).await
     }
 
     /// Returns the state of a version. For a version without one, derives a state deterministically, so that every
     /// machine gets the same result.
     pub(super) async fn state_of(&self, tree: &EditableTree) -> Result<TwoWayState> {
-        let (nodes, head) = (self.nodes(tree), &tree.head);
+        let (nodes, head) = (self.trees().nodes(tree), &tree.head);
         if let Some(root) = state_root(head) {
             return Ok(StateBlocks::default().read(&nodes, root, read_vector(&nodes, root).await?).await?.0);
         }
@@ -175,10 +173,12 @@ impl Fs {
         let nothing = DrawnTree::default();
         let absorber = TreeAbsorber { nodes: &nodes, seen: &nothing, now: &nothing.layout, author: &TreeAuthor::Whole };
         let modes = match recorded_modes(&nodes, attribute_root(head), &[]).await {
-            Err(why) if self.is_lost(&why) => Vec::new(),
+            Err(why) if self.trees().is_lost(&why) => Vec::new(),
             modes => modes?,
         };
-        absorber.run(self.put_modes_in_nodes(&nodes, tree.root(), modes, head.replicas).await?, &mut write).await?;
+        absorber
+            .run(self.trees().put_modes_in_nodes(&nodes, tree.root(), modes, head.replicas).await?, &mut write)
+            .await?;
         Ok(write.finish().unwrap_or_default())
     }
 
@@ -198,15 +198,15 @@ impl Fs {
     }
 
     pub(super) fn has_old_key(&self, version: &Publication) -> bool {
-        let key = version.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
-        key.is_some_and(|key| self.wrap_key(&key) != version.wrapped_key)
+        let key = version.wrapped_key.and_then(|wrapped| self.trees().unwrap_key(&wrapped));
+        key.is_some_and(|key| self.trees().wrap_key(&key) != version.wrapped_key)
     }
 }
 
 impl Volume {
     /// Creates the initial state for a name that is not two-way yet, from its current version if it has one.
     pub(super) async fn found(&self, state: &mut MergedState) -> Result<()> {
-        if !self.fs.shares_names() {
+        if !self.writer.names().shares_names() {
             return Err(FsError::TwoWayInOpenNetwork);
         }
         let tree = match self.update(&mut *self.state.lock().await).await {
@@ -217,14 +217,14 @@ impl Volume {
             *state = MergedState { is_unpublished: true, ..MergedState::default() };
             return Ok(());
         };
-        match self.fs.check_claim(&tree.head, Some(WriterKind::Sync)) {
+        match self.writer.names().check_claim(&tree.head, Some(WriterKind::Sync)) {
             Err(FsError::OtherWriter { name, machine, kind: WriterKind::Sync, .. }) => {
                 return Err(FsError::SyncedOneWay { name, machine });
             }
             checked => checked?,
         }
         if state.founded_on.as_ref() != Some(&tree.head) {
-            let first = self.fs.state_of(&tree).await?;
+            let first = self.writer.state_of(&tree).await?;
             *state =
                 MergedState { is_unpublished: true, founded_on: Some(tree.head.clone()), ..MergedState::default() };
             state.set(first, tree.content_key());
@@ -235,9 +235,9 @@ impl Volume {
     /// Merges the versions that are not merged yet. A version that is currently unreadable stays a head, and does not
     /// block the others.
     pub(super) async fn merge(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<()> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         state.follow(versions);
-        let peers = *fs.deps.locate.changes().borrow();
+        let peers = *writer.deps.locate.changes().borrow();
         let began = Instant::now();
         if state.retry.take_if(|(at, then)| *then != peers || *at <= began).is_some() {
             state.unavailable.clear();
@@ -250,8 +250,8 @@ impl Volume {
         }
         // Fail if this machine's own last version is unreadable: a folder could not tell whether its last commit
         // succeeded.
-        let own = versions.0.iter().filter_map(|line| line.newest_by(&fs.local())).filter_map(state_root);
-        let own = own.filter_map(|root| state.unavailable.get(&root)).find(|why| !fs.is_lost(why));
+        let own = versions.0.iter().filter_map(|line| line.newest_by(&writer.names().local())).filter_map(state_root);
+        let own = own.filter_map(|root| state.unavailable.get(&root)).find(|why| !writer.trees().is_lost(why));
         match own.or(state.unavailable.values().next().filter(|_| state.merged.is_empty())) {
             Some(why) => Err(why.clone()),
             None if state.merged.is_empty() => Err(state
@@ -265,11 +265,11 @@ impl Volume {
     }
 
     async fn merge_untried(&self, state: &mut MergedState, versions: &TwoWayVersions) {
-        let mut untried = self.fs.with_states(versions);
+        let mut untried = self.writer.with_states(versions);
         let mut roots: HashSet<_> = state.unavailable.keys().copied().collect();
         untried.retain(|(root, version)| !state.has_merged(version) && !state.refuses(version) && roots.insert(*root));
         for batch in untried.chunks(CONCURRENT_VECTORS) {
-            let vectors = join_all(batch.iter().map(|(_, version)| self.fs.vector_of(version))).await;
+            let vectors = join_all(batch.iter().map(|(_, version)| self.writer.vector_of(version))).await;
             for (&(root, version), seen) in batch.iter().zip(vectors) {
                 let merging = async { self.merge_version(state, versions, version, seen?).await };
                 match merging.await {
@@ -288,7 +288,7 @@ impl Volume {
         version: &Publication,
         seen: VersionVector,
     ) -> Result<()> {
-        let fs = &self.fs;
+        let writer = &self.writer;
         let ours = state.layout.state.clone();
         if seen.highest() > ours.seen.highest().saturating_add(MAX_COUNT_GAP) {
             return Err(InvalidState::Count.into());
@@ -298,10 +298,10 @@ impl Volume {
         if ours.seen.covers(&seen) && !is_rival && !state.merged.is_empty() {
             return Ok(());
         }
-        let tree = fs.open_version(version.clone())?;
+        let tree = writer.names().open_version(version.clone())?;
         self.check_available(state, all, &tree).await?;
         let root = state_root(version).ok_or(InvalidState::Encoding)?;
-        let (theirs, blocks) = state.blocks.read(&fs.nodes(&tree), root, seen).await?;
+        let (theirs, blocks) = state.blocks.read(&writer.trees().nodes(&tree), root, seen).await?;
         if theirs.seen.covers(&ours.seen) && (!is_rival || all.heads().count() == 1 || state.merged.is_empty()) {
             state.set(theirs, tree.content_key());
             state.is_unpublished = false;
@@ -320,19 +320,21 @@ impl Volume {
     /// A large addition is left to repair instead, because no save may wait for it. The next commit then builds on the
     /// version that contains it.
     async fn check_available(&self, state: &MergedState, all: &TwoWayVersions, tree: &EditableTree) -> Result<()> {
-        let fs = &self.fs;
-        let is_copied = |version: &Publication| !version.terms().is_provisional || version.publisher == fs.local();
+        let writer = &self.writer;
+        let is_copied =
+            |version: &Publication| !version.terms().is_provisional || version.publisher == writer.names().local();
         let is_base = |other: &&Publication| {
             other.wrapped_key == tree.head.wrapped_key && (is_copied(other) || state.has_merged(other))
         };
         let Some(base) = all.all().find(is_base).filter(|_| !is_copied(&tree.head)) else { return Ok(()) };
-        if outweighs(&tree.head, base) && BaseTrust::of(fs, &tree.head, tree.head.replicas) == BaseTrust::Trusted {
+        if outweighs(&tree.head, base) && BaseTrust::of(writer, &tree.head, tree.head.replicas) == BaseTrust::Trusted {
             return Ok(());
         }
-        let job = fs.deps.replicate.begin_renewal(tree.head.replicas).await;
-        let roots = (Some(fs.open_version(base.clone())?.roots()), tree.roots());
-        match fs.confirm_gained(&fs.nodes(tree), roots, (&job, false)).await {
-            Err(why) if !fs.is_lost(&why) => Err(why),
+        let job = writer.deps.replicate.begin_renewal(tree.head.replicas).await;
+        let roots = (Some(writer.names().open_version(base.clone())?.roots()), tree.roots());
+        writer.lend_reserve(&tree.name, &job).await;
+        match writer.trees().confirm_gained(&writer.trees().nodes(tree), roots, (&job, false)).await {
+            Err(why) if !writer.trees().is_lost(&why) => Err(why),
             _ => Ok(job.finish().await.map(drop)?),
         }
     }
@@ -340,7 +342,7 @@ impl Volume {
     /// Merges a state that is concurrent with this machine's.
     async fn join(&self, state: &mut MergedState, theirs: &TwoWayState, tree: &EditableTree) -> Result<()> {
         let ours = state.layout.state.clone();
-        let newest = self.fs.name_key(&self.name);
+        let newest = self.writer.name_key(&self.name);
         let mut sides = [(&*ours, state.key.clone()), (theirs, tree.content_key())];
         sides.sort_by_key(|(_, key)| (*key != newest, key.is_none(), key.as_ref().map(|key| *key.bytes())));
         let [(first, key), (second, other_key)] = sides;
@@ -348,7 +350,7 @@ impl Volume {
         let run = state.take_writer(&None);
         let mut is_unpublished = key != other_key;
         let mut rescue = |merged: TwoWayState, mover, deleter| {
-            let mut write = StateWrite::new(merged.clone().into(), self.fs.state_writer(run.id, None));
+            let mut write = StateWrite::new(merged.clone().into(), self.writer.state_writer(run.id, None));
             is_unpublished |= !write.rescue(mover, deleter).is_empty();
             is_unpublished |= write.carry_modes(mover, deleter);
             write.finish().unwrap_or(merged)
@@ -372,8 +374,8 @@ impl Volume {
         keys: [Option<ContentKey>; 2],
         replicas: u8,
     ) -> Result<()> {
-        let [from, to] = keys.map(|key| self.fs.new_nodes(&self.name, replicas, key));
-        let job = self.fs.begin_job(CopyWait::default().replication(replicas)).await?;
+        let [from, to] = keys.map(|key| self.writer.trees().new_nodes(&self.name, replicas, key));
+        let job = self.writer.trees().begin_job(CopyWait::default().replication(replicas)).await?;
         Resealer { from: &from, to: &to, job: &job }.state(state, done).await?;
         Ok(job.finish().await.map(drop)?)
     }

@@ -24,8 +24,12 @@ use tokio::{
     time::Instant,
 };
 
-use super::{TwoWayCommit, TwoWayVersions, TwoWayWishes, merge::MergedState};
-use crate::{Fs, Result, error::FsError, writer::volume::Volume};
+use super::{MergedState, TwoWayCommit, TwoWayVersions, TwoWayWishes};
+use crate::{
+    Result,
+    error::FsError,
+    writer::{Writer, volume::Volume},
+};
 
 /// Ranges of the random delay before merging, in milliseconds, so that usually only one machine merges. Machines that
 /// write the name go first.
@@ -37,7 +41,7 @@ type MergingNames = Arc<Mutex<HashMap<String, bool>>>;
 
 /// Starts a separate merger for each two-way name that changes, so that an unreadable name does not block the others.
 struct MergeDispatcher {
-    fs: Fs,
+    writer: Writer,
     changes: Receiver<LiveChange>,
     /// The names known to be two-way. A version without a state, made by an older release, is examined only if its name
     /// is here.
@@ -56,11 +60,14 @@ impl MergeDispatcher {
         self.known.insert(name.clone());
         if lock(&self.merging).insert(name.clone(), true).is_none() {
             let plan = WorkerPlan {
-                first: self.fs.next_merge(&name),
+                first: self.writer.next_merge(&name),
                 retry: Duration::from_millis(rand::random_range(HOLDER_WAIT))..=Duration::from_millis(HOLDER_WAIT.end),
-                ..self.fs.worker_plan("merger", &name)
+                ..self.writer.names().worker_plan("merger", &name)
             };
-            self.fs.deps.tasks.drive(plan, NameMerger { fs: self.fs.clone(), name, merging: self.merging.clone() });
+            self.writer
+                .deps
+                .tasks
+                .drive(plan, NameMerger { writer: self.writer.clone(), name, merging: self.merging.clone() });
         }
     }
 }
@@ -71,7 +78,7 @@ impl Worker for MergeDispatcher {
         if lists_at > Instant::now() {
             return Ok(NextRound::After(lists_at - Instant::now()));
         }
-        let catalogue = self.fs.deps.catalogue.clone();
+        let catalogue = self.writer.deps.catalogue.clone();
         let mut all = catalogue.list();
         while let Some(current) = all.try_next().await? {
             for head in catalogue.others(&current).into_iter().chain([current]) {
@@ -95,7 +102,7 @@ impl Worker for MergeDispatcher {
 }
 
 struct NameMerger {
-    fs: Fs,
+    writer: Writer,
     name: String,
     merging: MergingNames,
 }
@@ -103,22 +110,22 @@ struct NameMerger {
 impl Worker for NameMerger {
     async fn round(&mut self) -> RoundOutcome {
         lock(&self.merging).insert(self.name.clone(), false);
-        self.fs.volume(&self.name).join_heads().await.map_err(|error| self.fs.setback(error))?;
+        self.writer.volume(&self.name).join_heads().await.map_err(|error| self.writer.names().setback(error))?;
         let mut merging = lock(&self.merging);
         if !merging[&self.name] {
             merging.remove(&self.name);
             return Ok(NextRound::Never);
         }
         drop(merging);
-        Ok(self.fs.next_merge(&self.name))
+        Ok(self.writer.next_merge(&self.name))
     }
 }
 
-impl Fs {
+impl Writer {
     /// Starts merging the heads of two-way names in the background, until the node stops.
     pub(crate) fn start_merger(&self) {
         let dispatcher = MergeDispatcher {
-            fs: self.clone(),
+            writer: self.clone(),
             changes: self.deps.catalogue.subscribe_live(),
             known: HashSet::new(),
             lists_at: Some(Instant::now() + Duration::from_millis(WRITER_WAIT.start)),
@@ -130,7 +137,7 @@ impl Fs {
     fn next_merge(&self, name: &str) -> NextRound {
         // If the name is no longer two-way, run a round at once to free its in-memory state.
         let Some(versions) = self.two_way_versions(name) else { return NextRound::After(Duration::ZERO) };
-        let is_writer = versions.all().any(|version| version.publisher == self.local());
+        let is_writer = versions.all().any(|version| version.publisher == self.names().local());
         let wait = Duration::from_millis(rand::random_range(if is_writer { WRITER_WAIT } else { HOLDER_WAIT }));
         if versions.heads().count() > 1 { NextRound::Pending(wait) } else { NextRound::After(wait) }
     }
@@ -139,7 +146,7 @@ impl Fs {
     #[boxed]
     pub(crate) async fn prepare_two_way(&self, head: &Publication) {
         if let Some(name) = head.name.as_ref().filter(|_| head.lineage.has_state)
-            && (self.has_old_key(head) || self.others(head).iter().any(|other| other.lineage.has_state))
+            && (self.has_old_key(head) || self.names().others(head).iter().any(|other| other.lineage.has_state))
         {
             let volume = self.volume(name);
             // Errors are ignored here, because the write's own commit also merges and reports a failure.
@@ -176,7 +183,7 @@ impl Fs {
     }
 
     /// Returns whether the version vectors alone show that there is nothing to merge.
-    async fn survey(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<bool> {
+    async fn has_nothing_to_merge(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<bool> {
         state.follow(versions);
         for (root, version) in self.with_states(versions) {
             if !state.has_merged(version) && !state.refuses(version) && !state.surveyed.0.contains(&root) {
@@ -193,20 +200,21 @@ impl Fs {
 impl Volume {
     /// Publishes the merged state unless the current version has it. Fails while a version cannot be read.
     pub(crate) async fn join_heads(&self) -> Result<()> {
-        let fs = &self.fs;
-        fs.deps.inspect.wait_for_catalogue().await;
+        let writer = &self.writer;
+        writer.deps.inspect.wait_for_catalogue().await;
         let mut publisher = self.publisher.lock().await;
-        let Some(versions) = fs.two_way_versions(&self.name) else {
+        let Some(versions) = writer.two_way_versions(&self.name) else {
             publisher.two_way = MergedState::default();
             return Ok(());
         };
-        if fs.survey(&mut publisher.two_way, &versions).await.unwrap_or(false) {
+        if writer.has_nothing_to_merge(&mut publisher.two_way, &versions).await.unwrap_or(false) {
             return Ok(());
         }
         let mut commit = TwoWayCommit::begin(self, Box::new(publisher), TwoWayWishes::default()).await?;
         let (state, versions) = (commit.state(), commit.versions.as_ref().unwrap_or(&versions));
         let heads = versions.heads().filter(|head| state.has_merged(head)).collect();
-        let is_joined = !state.refuses(versions.current()) && fs.are_joined(heads, &state.layout.state.seen).await?;
+        let is_joined =
+            !state.refuses(versions.current()) && writer.are_joined(heads, &state.layout.state.seen).await?;
         let is_partial = commit.snapshot().is_partial;
         let write = commit.write();
         let mut prepared = commit.prepare(write);

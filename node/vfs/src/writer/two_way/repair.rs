@@ -8,7 +8,10 @@ use p2p_protocol::catalogue::Publication;
 use tokio::sync::watch;
 
 use super::{TwoWayName, TwoWayWishes, draw::DrawnTree, stored::StateBlocks};
-use crate::{Result, trees::submit_all, writer::commit::CopyWait};
+use crate::{
+    Result,
+    trees::{CopyWait, submit_all},
+};
 
 impl TwoWayName {
     /// Returns whether the last merge could not read any version, although all machines are connected.
@@ -18,7 +21,7 @@ impl TwoWayName {
         let state = &publisher.two_way;
         state.merged.is_empty()
             && !state.unavailable.is_empty()
-            && state.unavailable.values().all(|why| self.0.fs.is_lost(why))
+            && state.unavailable.values().all(|why| self.0.writer.trees().is_lost(why))
     }
 
     /// Stores the directories and the state again from memory, and returns the files that `version` then still lacks.
@@ -27,16 +30,16 @@ impl TwoWayName {
     /// Fails if they cannot be stored, or if the version's root is lost and differs from that of the merged state.
     #[boxed]
     pub async fn repair_directories(&self, version: &Publication) -> Result<LostFiles> {
-        let fs = &self.0.fs;
+        let writer = &self.0.writer;
         let name = self.0.published_name();
         let now = self.snapshot(&TwoWayWishes::default()).await?;
-        let mut nodes = fs.new_nodes(&name, now.replicas, now.reader.key());
+        let mut nodes = writer.trees().new_nodes(&name, now.replicas, now.reader.key());
         let drawn = DrawnTree::default().redraw(now.layout.clone(), &mut nodes).await?;
         StateBlocks::default().write(&mut nodes, &now.layout.state, drawn.hidden()).await?;
-        let job = fs.begin_job(CopyWait::default().replication(now.replicas)).await?;
+        let job = writer.trees().begin_job(CopyWait::default().replication(now.replicas)).await?;
         submit_all(nodes.made.into_values().collect(), &job).await?;
         job.finish().await?;
         let reference = format!("{}/{name}@{}", version.publisher, version.version);
-        Ok(fs.deps.inspect.check(&reference, &watch::Sender::default()).await?.lost)
+        Ok(writer.deps.inspect.check(&reference, &watch::Sender::default()).await?.lost)
     }
 }

@@ -15,7 +15,10 @@ use p2p_protocol::{
     two_way::{EntryContent, InvalidState, StateDirectory, StateFile, StateKind, TwoWayState},
 };
 
-use super::content::{DescribedLink, describe, with_logs};
+use super::{
+    DescribedLink,
+    content::{describe, with_logs},
+};
 use crate::{Result, error::FsError, names::file::LEAF_BYTES, trees::DraftNodes};
 
 /// Maximum number of files re-encrypted concurrently, each with one chunk in memory.

@@ -22,9 +22,9 @@ use p2p_node_util::worker::{NextRound, RoundOutcome, Worker, WorkerPlan};
 use p2p_protocol::two_way::{EntryShelf, StateDirectory};
 
 use super::MergedState;
-use crate::{
-    Fs,
-    writer::volume::{Publisher, Volume, VolumeShared},
+use crate::writer::{
+    Writer,
+    volume::{Publisher, Volume, VolumeShared},
 };
 
 /// Minimum size of a state that is swapped out: about 2,500 files.
@@ -120,15 +120,15 @@ impl Publisher {
         if !self.shelving.has_worker && packed_bytes(self.two_way.layout.state.directories.values()) >= MIN_BYTES {
             self.shelving.has_worker = true;
             let plan = WorkerPlan { subject: Some(volume.name.clone()), ..WorkerPlan::new("shelving") };
-            let shelver = StateShelver { fs: volume.fs.clone(), volume: volume.downgrade(), pass: 0 };
-            volume.fs.deps.tasks.drive(plan, shelver);
+            let shelver = StateShelver { writer: volume.writer.clone(), volume: volume.downgrade(), pass: 0 };
+            volume.writer.deps.tasks.drive(plan, shelver);
         }
     }
 }
 
 /// The worker that swaps out one name's state. It holds only a weak reference, and stops when the volume is dropped.
 struct StateShelver {
-    fs: Fs,
+    writer: Writer,
     volume: Weak<VolumeShared>,
     pass: u64,
 }
@@ -152,7 +152,7 @@ impl StateShelver {
         let directories = publisher.two_way.directories();
         let bytes = packed_bytes(&directories);
         let shelving = &mut publisher.shelving;
-        if !self.fs.deps.store.can_spare(bytes) {
+        if !self.writer.deps.store.can_spare(bytes) {
             return Ok(());
         }
         // Each directory keeps its old file open until it has moved to the new one.
@@ -160,11 +160,11 @@ impl StateShelver {
         if bytes == 0 {
             return Ok(());
         }
-        let blocking = &self.fs.deps.blocking;
+        let blocking = &self.writer.deps.blocking;
         let file = match &shelving.file {
             Some(file) => file.clone(),
             None => {
-                let scratch = self.fs.deps.scratch.clone();
+                let scratch = self.writer.deps.scratch.clone();
                 let is_damaged = shelving.is_damaged.clone();
                 let file =
                     blocking.run(move || ShelfFile::create(&scratch, is_damaged)).await.map_err(io::Error::other)??;

@@ -7,7 +7,7 @@ impl TwoWayName {
     /// Counts the uses of the current version's chunks and builds its directory tree, in the background.
     pub fn warm_up(&self) {
         let volume = self.0.clone();
-        drop(self.0.fs.deps.tasks.task(async move {
+        drop(self.0.writer.deps.tasks.task(async move {
             if let Err(error) = volume.warm_up().await {
                 tracing::debug!(%error, "cannot prepare the next commit of a two-way name");
             }
@@ -19,15 +19,17 @@ impl Volume {
     async fn warm_up(&self) -> Result<()> {
         let wishes = TwoWayWishes::default();
         let mut commit = TwoWayCommit::lock(self, &wishes).await?;
-        if let Some(base) = commit.bases().into_iter().next().filter(|base| !self.fs.shared.uses.has(&base.name)) {
+        if let Some(base) =
+            commit.bases().into_iter().next().filter(|base| !self.writer.trees().has_counted_uses(&base.name))
+        {
             // Release the lock during the full walk, which reads the root of every file, so that the folder keeps
             // receiving changes.
             drop(commit);
-            self.fs.count_uses(&base).await?;
+            self.writer.trees().count_uses(&base).await?;
             commit = TwoWayCommit::lock(self, &wishes).await?;
         }
         let Some(base) = commit.bases().into_iter().next() else { return Ok(()) };
-        self.fs.count_uses(&base).await?;
+        self.writer.trees().count_uses(&base).await?;
         let drawn = commit.draw().await?;
         // Cache the tree only if it equals the base, because only then are its directories known to be stored.
         if drawn.root() == base.root() {

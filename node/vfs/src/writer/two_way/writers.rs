@@ -12,8 +12,9 @@ use p2p_protocol::{
 
 use super::{merge::state_root, stored::block_list};
 use crate::{
-    Fs, Result,
+    Result,
     trees::{DraftNodes, TreeComparer, roots},
+    writer::Writer,
 };
 
 /// A machine or a device login. A writer id lasts only for one run, so the label identifies the writer, unless several
@@ -56,11 +57,11 @@ async fn files_in(nodes: &DraftNodes<FetchJob>, blocks: Vec<ChildLink>) -> Resul
     Ok(files)
 }
 
-impl Fs {
+impl Writer {
     /// Compares the states of `old` and of its successor `new`. Returns `None` if no entry was removed.
     pub(crate) async fn changed_writers(&self, old: &Publication, new: &Publication) -> Result<Option<ChangedWriters>> {
-        let old_nodes = self.nodes(&self.open_version(old.clone())?);
-        let new_nodes = self.nodes(&self.open_version(new.clone())?);
+        let old_nodes = self.trees().nodes(&self.names().open_version(old.clone())?);
+        let new_nodes = self.trees().nodes(&self.names().open_version(new.clone())?);
         let old_list = block_list(&old_nodes, state_root(old).ok_or(InvalidState::Encoding)?).await?;
         let new_list = block_list(&new_nodes, state_root(new).ok_or(InvalidState::Encoding)?).await?;
         let mut comparer = TreeComparer::new(&old_nodes, &new_nodes);

@@ -129,7 +129,8 @@ impl<'a> SiteFacts<'a> {
             machines: machines(node),
             archives: archive_reports(node),
             backups: backup_lines(node),
-            catalogue: (node.fs().unpublished().writes == 0).then(|| node.services().catalogue.fingerprint().0),
+            catalogue: (node.fs().writer().unpublished().writes == 0)
+                .then(|| node.services().catalogue.fingerprint().0),
         }
     }
 

@@ -41,10 +41,10 @@ impl TwoWayWorker {
         }
         if self.record.version.is_none() {
             // The stored folder may have patterns or a key that this machine has not heard of.
-            self.deps.fs.check_joined().await?;
+            self.deps.fs.names().check_joined().await?;
         }
-        self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
-        let is_unknown = self.deps.fs.named(&self.record.name).active().next().is_none();
+        self.deps.fs.names().refresh(std::slice::from_ref(&self.record.name)).await;
+        let is_unknown = self.deps.fs.names().named(&self.record.name).active().next().is_none();
         if self.record.version.is_none() && is_unknown {
             report.notes.push(format!("created {}; no connected machine had it", self.record.name));
             report.warnings.extend(self.namesake_warning());
@@ -103,11 +103,11 @@ impl TwoWayWorker {
         /// Maximum number of machines that the warning lists.
         const MAX_NAMED: usize = 3;
         let fs = &self.deps.fs;
-        let absent = fs.absent_members();
+        let absent = fs.trees().attendance().absent_members();
         let away = match absent.len() {
-            0 if fs.is_all_connected() => return None,
+            0 if fs.trees().attendance().is_all_connected() => return None,
             0 => "Some machines".to_owned(),
-            _ => first_few(absent.iter().map(|peer| fs.machine_name(peer)), MAX_NAMED),
+            _ => first_few(absent.iter().map(|peer| fs.names().machine_name(peer)), MAX_NAMED),
         };
         Some(format!(
             "{away} could not be reached. If a different folder is synced as {} there, the two will be merged when \
@@ -138,7 +138,7 @@ impl TwoWayWorker {
         if command.decision == SyncDecision::Confirm || command.yes && matches!(condition, FolderCondition::BegunAnew) {
             match condition {
                 FolderCondition::Removed | FolderCondition::BegunAnew => {
-                    order.wishes.founds = self.deps.fs.two_way_versions(&self.record.name).is_none();
+                    order.wishes.founds = self.deps.fs.writer().two_way_versions(&self.record.name).is_none();
                     order.answer = Some(UserAnswer::GoOn);
                 }
                 FolderCondition::Failed(

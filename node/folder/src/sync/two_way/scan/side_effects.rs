@@ -46,7 +46,7 @@ pub(crate) async fn settle_side_effects(round: &RoundContext<'_>, mut found: Fou
     }
     let has_heard = round.worker.direction.name.hear_all().await
         || round.worker.deps.locate.reachable() > 0
-        || round.worker.deps.fs.is_all_connected();
+        || round.worker.deps.fs.trees().attendance().is_all_connected();
     let layout = round.worker.direction.name.snapshot(&round.order.wishes).await?.layout;
     let settled = round.folder.with(move |folder| {
         found.changed.retain(|(index, name)| {

@@ -36,7 +36,7 @@ pub(crate) async fn resend_lost(round: &mut RoundContext<'_>) {
     if !signs.are_new_since(round.worker.losses_checked.as_ref()) || !signs.can_be_checked(deps) {
         return;
     }
-    let Some(versions) = deps.fs.two_way_versions(&round.worker.record.name) else { return };
+    let Some(versions) = deps.fs.writer().two_way_versions(&round.worker.record.name) else { return };
     round.worker.losses_checked = Some(signs);
     if let Err(error) = repair(round, versions.current()).await {
         tracing::warn!("Cannot send the lost files of {} again: {error}", round.worker.record.name);

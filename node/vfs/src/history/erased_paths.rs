@@ -42,7 +42,7 @@ impl EntryMark {
 }
 
 /// Returns the name of the file that `name` is a conflict copy of, if it has the form of one.
-pub(super) fn uncopied_name(name: &str) -> Option<String> {
+pub(crate) fn uncopied_name(name: &str) -> Option<String> {
     let original = name_without_conflict(name).unwrap_or_else(|| original_name(name));
     (original != name).then_some(original)
 }
@@ -75,9 +75,9 @@ impl ErasedPaths {
     pub const TOP: SaltedHash = SaltedHash([0; 8]);
 
     /// The span of a path that is erased from every version.
-    pub(super) const ALWAYS: Range<u64> = 0..u64::MAX;
+    pub(crate) const ALWAYS: Range<u64> = 0..u64::MAX;
 
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { salt: rand::random(), spans: BTreeMap::new(), parents: BTreeSet::new() }
     }
 
@@ -90,7 +90,7 @@ impl ErasedPaths {
         self.hash(&[b"p", &parent.0, composed(name).as_bytes()])
     }
 
-    pub(super) fn of_mark(&self, mark: EntryMark) -> SaltedHash {
+    pub(crate) fn of_mark(&self, mark: EntryMark) -> SaltedHash {
         match mark {
             EntryMark::Root(root) => self.hash(&[b"r", &root.hash.digest]),
             EntryMark::Size(bytes) => self.hash(&[b"s", &bytes.to_be_bytes()]),
@@ -100,7 +100,7 @@ impl ErasedPaths {
     }
 
     /// Erases `path` from these `versions`, and from any other version in which it has one of the `marks`.
-    pub(super) fn insert(&mut self, path: &[String], versions: Range<u64>, marks: &[EntryMark]) {
+    pub(crate) fn insert(&mut self, path: &[String], versions: Range<u64>, marks: &[EntryMark]) {
         let mut hash = Self::TOP;
         for name in path {
             self.parents.insert(hash);
@@ -111,7 +111,7 @@ impl ErasedPaths {
     }
 
     /// Keeps `path` in these `versions`, although its first `erased` components are an erased path.
-    pub(super) fn spare(&mut self, path: &[String], erased: usize, versions: &Range<u64>) {
+    pub(crate) fn spare(&mut self, path: &[String], erased: usize, versions: &Range<u64>) {
         let mut hash = Self::TOP;
         for (depth, name) in (1..).zip(path) {
             self.parents.insert(hash);
@@ -133,13 +133,13 @@ impl ErasedPaths {
     }
 
     /// Returns whether `path` is the one that the user has named.
-    pub(super) fn is_named(&self, path: &[String]) -> bool {
+    pub(crate) fn is_named(&self, path: &[String]) -> bool {
         let hash = path.iter().fold(Self::TOP, |parent, name| self.child(parent, name));
         self.spans.get(&hash).is_some_and(|spans| spans.iter().any(|span| span.versions == Self::ALWAYS))
     }
 
     /// Returns the paths in the folder at `top` that are [always erased](Self::is_always_erased). Blocks.
-    pub(super) fn on_disk(&self, top: &Path) -> io::Result<Vec<TreePath>> {
+    pub(crate) fn on_disk(&self, top: &Path) -> io::Result<Vec<TreePath>> {
         let mut found = Vec::new();
         let mut open = vec![(TreePath::new(), Self::TOP)];
         while let Some((above, directory)) = open.pop() {
@@ -159,7 +159,7 @@ impl ErasedPaths {
     }
 
     /// Returns whether `path` is the one that the user has named, or a conflict copy or a log of it.
-    pub(super) fn is_always_erased(&self, path: &[String]) -> bool {
+    pub(crate) fn is_always_erased(&self, path: &[String]) -> bool {
         let Some((name, above)) = path.split_last() else { return false };
         let parent = above.iter().fold(Self::TOP, |parent, name| self.child(parent, name));
         self.spans_of(parent, name).any(|span| span.versions == Self::ALWAYS)
@@ -181,7 +181,7 @@ impl ErasedPaths {
     }
 
     /// Returns the ranges of versions from which `path`, or a directory above it, is known to be erased.
-    pub(super) fn spans_along(&self, path: &[String]) -> Vec<Range<u64>> {
+    pub(crate) fn spans_along(&self, path: &[String]) -> Vec<Range<u64>> {
         let mut spans = Vec::new();
         let mut parent = Self::TOP;
         for name in path {
@@ -192,7 +192,7 @@ impl ErasedPaths {
     }
 
     /// Returns whether the entry `name` of `parent`, or something below it, is erased from any version.
-    pub(super) fn may_affect(&self, parent: SaltedHash, name: &str) -> bool {
+    pub(crate) fn may_affect(&self, parent: SaltedHash, name: &str) -> bool {
         self.has_below(self.child(parent, name))
             || self.spans_of(parent, name).chain(self.spans_of(parent, EACH_ENTRY)).next().is_some()
     }

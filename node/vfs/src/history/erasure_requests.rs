@@ -6,35 +6,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use p2p_protocol::{PeerId, catalogue::Publication};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ErasedPaths, SaltedHash};
-use crate::history::Past;
+use super::{
+    History,
+    erased_paths::{ErasedPaths, SaltedHash},
+};
 
 /// Maximum number of revived files that a report tracks. It must fit in the 191 bytes of one note.
-pub(super) const MAX_REVIVED: usize = 16;
+pub(crate) const MAX_REVIVED: usize = 16;
 
 /// A timeline from which a request erases paths.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct RequestedFolder {
-    pub(super) name: String,
-    pub(super) origins: Vec<String>,
+pub(crate) struct RequestedFolder {
+    pub(crate) name: String,
+    pub(crate) origins: Vec<String>,
     /// The request covers all versions up to this number.
-    pub(super) last: u64,
+    pub(crate) last: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ErasureRequest {
-    pub(super) paths: ErasedPaths,
+pub(crate) struct ErasureRequest {
+    pub(crate) paths: ErasedPaths,
     /// The marks of the erased content, by which pins and copies in backups are found.
-    pub(super) contents: BTreeSet<SaltedHash>,
-    pub(super) folder: RequestedFolder,
+    pub(crate) contents: BTreeSet<SaltedHash>,
+    pub(crate) folder: RequestedFolder,
     /// The removed timelines that had the folder's name or one of its former names.
-    pub(super) former: Vec<RequestedFolder>,
+    pub(crate) former: Vec<RequestedFolder>,
     /// The publisher of the version after `folder.last`, which lacks the path. Its descendants are not covered.
-    pub(super) deleter: String,
+    pub(crate) deleter: String,
     /// The highest version number of each publisher that the requesting machine knew.
-    pub(super) known: BTreeMap<String, u64>,
+    pub(crate) known: BTreeMap<String, u64>,
     /// The machines whose reports are awaited.
-    pub(super) members: Vec<String>,
+    pub(crate) members: Vec<String>,
 }
 
 /// Why a machine has not finished an erasure.
@@ -70,54 +72,54 @@ pub enum ErasureWait {
 
 impl ErasureWait {
     /// Returns whether the erasure stays unfinished, rather than finishing with an exception.
-    pub(super) fn is_blocking(self) -> bool {
+    pub(crate) fn is_blocking(self) -> bool {
         !matches!(self, Self::AppendOnly | Self::OnDisk)
     }
 }
 
 /// One machine's progress. It is also that machine's only record of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct ErasureReport {
+pub(crate) struct ErasureReport {
     /// The request covers the machine's versions up to this number.
-    pub(super) last: u64,
+    pub(crate) last: u64,
     /// When the machine first saw the request, in seconds of its running time.
-    pub(super) since: u64,
-    pub(super) waits: BTreeSet<ErasureWait>,
+    pub(crate) since: u64,
+    pub(crate) waits: BTreeSet<ErasureWait>,
     /// The roots with which erased files came back, at most [`MAX_REVIVED`].
-    pub(super) revived: BTreeSet<SaltedHash>,
-    /// The [request to overwrite](crate::history::overwrite::ErasureProgress::asked) that the machine made once nothing kept the file, or 0.
-    pub(super) overwrite: u64,
+    pub(crate) revived: BTreeSet<SaltedHash>,
+    /// The [request to overwrite](crate::history::overwrite::OverwriteProgress::asked) that the machine made once nothing kept the file, or 0.
+    pub(crate) overwrite: u64,
     /// Whether the machine has seen that all machines are done. It then no longer looks at the erasure.
-    pub(super) is_closed: bool,
+    pub(crate) is_closed: bool,
 }
 
 impl ErasureReport {
-    pub(super) fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         !self.waits.contains(&ErasureWait::Confirmation)
     }
 }
 
 /// A request with the reports on it.
 #[derive(Clone, Debug)]
-pub(super) struct PathErasure {
+pub(crate) struct PathErasure {
     /// The note that lists the request. Its label is the id, and its publisher is the requesting machine.
-    pub(super) listing: Publication,
-    pub(super) request: ErasureRequest,
-    pub(super) reports: BTreeMap<PeerId, ErasureReport>,
+    pub(crate) listing: Publication,
+    pub(crate) request: ErasureRequest,
+    pub(crate) reports: BTreeMap<PeerId, ErasureReport>,
 }
 
 impl PathErasure {
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.listing.label
     }
 
     /// Returns the machines that were members at the time of the request, or have reported since.
-    pub(super) fn machines(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn machines(&self) -> BTreeSet<PeerId> {
         let members = self.request.members.iter().filter_map(|member| member.parse().ok());
         members.chain(self.reports.keys().copied()).collect()
     }
 
-    pub(super) fn waits_of(&self, machine: &PeerId) -> BTreeSet<ErasureWait> {
+    pub(crate) fn waits_of(&self, machine: &PeerId) -> BTreeSet<ErasureWait> {
         self.reports.get(machine).map_or_else(|| [ErasureWait::Confirmation].into(), |report| report.waits.clone())
     }
 }
@@ -137,7 +139,7 @@ pub struct UnfinishedErasure {
     pub waits: Vec<(PeerId, ErasureWait)>,
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_vec(value).expect("plain data can be encoded")
 }
 
@@ -145,14 +147,14 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
 }
 
-impl Past<'_> {
+impl History {
     /// Reads the erasure that `listing` lists, unless this machine is done with it or must ignore it.
-    pub(super) fn read_erasure(&self, listing: &Publication) -> Option<PathErasure> {
-        let catalogue = &self.fs.deps.catalogue;
+    pub(crate) fn read_erasure(&self, listing: &Publication) -> Option<PathErasure> {
+        let catalogue = &self.deps.catalogue;
         let reports = catalogue.erasure_reports(listing).into_iter();
         let reports: BTreeMap<_, ErasureReport> =
             reports.filter_map(|(machine, bytes)| Some((machine, decode(&bytes)?))).collect();
-        let own = reports.get(&self.fs.local());
+        let own = reports.get(&self.names().local());
         // Locking out an intruder's machine cancels its requests.
         let is_void = catalogue.is_excluded(&listing.publisher) && !own.is_some_and(ErasureReport::is_confirmed);
         if is_void || own.is_some_and(|own| own.is_closed) {
@@ -160,24 +162,24 @@ impl Past<'_> {
         }
         let request = decode(&catalogue.erasure_request(listing)?)?;
         let erasure = PathErasure { listing: listing.clone(), request, reports };
-        let has_joined_later = !erasure.machines().contains(&self.fs.local());
+        let has_joined_later = !erasure.machines().contains(&self.names().local());
         (!has_joined_later || erasure.reports.values().all(|report| !report.is_closed)).then_some(erasure)
     }
 
     /// Returns the erasures that this machine has not closed, oldest first.
-    pub(super) fn open_erasures(&self) -> Vec<PathErasure> {
-        self.fs.deps.catalogue.erasure_listings().iter().filter_map(|listing| self.read_erasure(listing)).collect()
+    pub(crate) fn open_erasures(&self) -> Vec<PathErasure> {
+        self.deps.catalogue.erasure_listings().iter().filter_map(|listing| self.read_erasure(listing)).collect()
     }
 
     /// Returns what an erasure waits for. It is finished if that is nothing.
-    pub(super) fn waits_of(&self, erasure: &PathErasure) -> Vec<(PeerId, ErasureWait)> {
+    pub(crate) fn waits_of(&self, erasure: &PathErasure) -> Vec<(PeerId, ErasureWait)> {
         let mut waits = Vec::new();
-        for machine in erasure.machines().into_iter().filter(|machine| !self.fs.deps.catalogue.has_departed(machine)) {
+        for machine in erasure.machines().into_iter().filter(|machine| !self.deps.catalogue.has_departed(machine)) {
             waits.extend(erasure.waits_of(&machine).into_iter().map(|wait| (machine, wait)));
         }
         waits.retain(|(_, wait)| wait.is_blocking());
         // The lock-out has cancelled the request on the machines that had not agreed, so their versions stay.
-        if self.fs.deps.catalogue.is_excluded(&erasure.listing.publisher) {
+        if self.deps.catalogue.is_excluded(&erasure.listing.publisher) {
             waits.retain(|(_, wait)| !matches!(wait, ErasureWait::Confirmation | ErasureWait::OtherVersions));
         }
         // The machine that has those versions says why.
@@ -215,5 +217,15 @@ impl Past<'_> {
     pub(crate) fn is_being_revised(&self, name: &str) -> bool {
         let mut waits = self.erasures_in(name).flat_map(|erasure| self.waits_of(&erasure));
         waits.any(|(_, wait)| wait <= ErasureWait::DepartedVersions)
+    }
+
+    /// Has the open erasures looked at again, because something that they wait for may have changed.
+    pub fn review_erasures(&self) {
+        self.shared.erasure_news.notify_one();
+    }
+
+    /// Waits for the next [review](Self::review_erasures).
+    pub(crate) async fn erasure_news(&self) {
+        self.shared.erasure_news.notified().await;
     }
 }
