@@ -4,19 +4,21 @@
 //! identified by its publisher and its name, or its root if it has no name. [`SignedPublication`] is the wire and disk
 //! form of a publication, and proves that the signature was verified for this network. [`EntryVersions`] decides which
 //! versions of an entry are retained. [`CatalogueMap`] holds all entries and converges on every node regardless of
-//! arrival order. [`SharedName`] combines the entries that different publishers have under the same name. The formats
-//! are in `SPEC.md`, "Publications".
+//! arrival order. [`SharedName`] combines the entries that different publishers have under the same name. A [`Role`]
+//! tells versions from snapshots, trash trees and notes. The formats are in `SPEC.md`, "Publications".
 
 mod body;
 mod error;
 pub mod format_1;
 mod handles;
+mod hidden_name;
 mod lineage;
 mod map;
 mod name;
 mod quotas;
 mod republish;
 mod revision;
+mod role;
 mod shared_name;
 mod signed;
 mod table;
@@ -27,16 +29,20 @@ mod versions;
 mod limits_tests;
 #[cfg(test)]
 mod map_tests;
+#[cfg(test)]
+mod role_tests;
 
 pub(crate) use body::public_key_bytes;
 pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
 pub use error::InvalidPublication;
+pub use hidden_name::{HiddenKind, HiddenName, NoteKind, SnapshotSeries, name_tag};
 pub use lineage::{BaseVersion, Lineage, ShortPublisher, SoleWriter, TimelineOrigin, WriterKind};
 pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
 pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
 pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
 pub use revision::Revision;
+pub use role::{Note, Role, RoleMark};
 pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use signed::decode_ignoring_signature;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    MAX_EXTENSION_BYTES, Publication, Revision, VersionTerms,
+    MAX_EXTENSION_BYTES, Publication, Revision, RoleMark, VersionTerms,
     body::{take, take_cid},
 };
 use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_BYTES};
@@ -103,9 +103,8 @@ pub struct Lineage {
     pub trash: bool,
     /// Set if only the publisher may edit this version.
     pub writer: Option<SoleWriter>,
-    /// Set if this version is a *snapshot*, which preserves the content of a version of another name. The value is that
-    /// version's number.
-    pub snapshot_of: Option<u64>,
+    /// Marks snapshots, trash trees and notes. Read it through [`Publication::role`].
+    pub mark: RoleMark,
     /// The name's policy and how this version was made, encoded as a separate extension item. A version without terms
     /// inherits the policy of the versions that it replaces.
     pub terms: Option<VersionTerms>,
@@ -124,8 +123,8 @@ impl Lineage {
     /// versions are reset to their defaults.
     #[must_use]
     pub fn own_part(&self) -> Self {
-        let Self { writer, snapshot_of, terms, attributes, has_state, revision, .. } = *self;
-        Self { writer, snapshot_of, terms, attributes, has_state, revision, ..Self::default() }
+        let Self { writer, mark, terms, attributes, has_state, revision, .. } = *self;
+        Self { writer, mark, terms, attributes, has_state, revision, ..Self::default() }
     }
 
     /// Returns whether this is the default lineage, which is omitted from the encoding. The fields that are separate
@@ -183,12 +182,12 @@ impl Lineage {
         let flags = u8::from(self.yields) * YIELDS
             + u8::from(self.trash) * TRASH
             + self.writer.map_or(0, |writer| (writer.kind as u8) << WRITER_SHIFT)
-            + u8::from(self.snapshot_of.is_some()) * SNAPSHOT;
+            + u8::from(self.mark.snapshot_of.is_some()) * SNAPSHOT;
         let mut bytes = vec![TAG, flags];
         put_pairs(&mut bytes, self.spares.iter().copied());
         put_pairs(&mut bytes, self.origins.iter().map(|origin| (origin.founder, origin.generation)));
         put_pairs(&mut bytes, self.continues.iter().map(|(publisher, version)| (*publisher, *version)));
-        for number in self.writer.map(|writer| writer.sequence).into_iter().chain(self.snapshot_of) {
+        for number in self.writer.map(|writer| writer.sequence).into_iter().chain(self.mark.snapshot_of) {
             put_varint(&mut bytes, number);
         }
         bytes
@@ -213,9 +212,9 @@ impl Lineage {
             Some(kind) => Some(SoleWriter { kind, sequence: take_varint(&mut rest)? }),
             None => None,
         };
-        let snapshot_of = if flags & SNAPSHOT == 0 { None } else { Some(take_varint(&mut rest)?) };
+        let mark = RoleMark { snapshot_of: if flags & SNAPSHOT == 0 { None } else { Some(take_varint(&mut rest)?) } };
         let (yields, trash) = (flags & YIELDS != 0, flags & TRASH != 0);
-        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of, ..Self::default() };
+        let lineage = Self { origins, continues, spares, yields, trash, writer, mark, ..Self::default() };
         (lineage.encode() == bytes[..bytes.len() - rest.len()]).then_some((lineage, rest))
     }
 }

@@ -96,13 +96,13 @@ async fn assert_whole(mut used: UsedDirectory) {
 
     used.node.terminate();
     let store = Store::open(used.node.data_dir(), None).expect("open");
-    let snapshot_of = |value: &[u8]| {
+    let kept_number = |value: &[u8]| {
         // The publication follows 17 bytes that hold the log position, event kind and network id.
         let (publication, _) = SignedPublication::decode_trusted(&value[17..]).expect("valid").into_parts();
-        publication.lineage.snapshot_of.filter(|_| publication.name.is_some_and(|name| name.starts_with("Documents@")))
+        (publication.is_snapshot() && publication.shown_name() == Some("Documents")).then(|| publication.shown_number())
     };
     let records = store.each_record(PUBLICATION_PREFIX);
-    let snapshots: Vec<_> = records.filter_map(|record| snapshot_of(&record.expect("read").1)).collect();
+    let snapshots: Vec<_> = records.filter_map(|record| kept_number(&record.expect("read").1)).collect();
     assert!(snapshots.contains(&1) && snapshots.contains(&2), "{snapshots:?}");
     store.close().await.expect("close");
 }

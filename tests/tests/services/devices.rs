@@ -109,7 +109,7 @@ async fn history_names_the_device_and_keeps_what_it_replaces_of_another() {
     };
     assert_eq!(devices("School/IMG_0001.JPG").await, ["two", "one"]);
     assert_eq!(devices("School").await, ["two", "one", ""]);
-    let kept = || nas.node.services().catalogue.snapshot_before_deletion("School")?.lineage.snapshot_of;
+    let kept = || Some(nas.node.services().catalogue.snapshot_before_deletion("School")?.shown_number());
     assert_eq!(kept(), Some(2));
     put(&two, "IMG_0001.JPG", "its own, again").await;
     sleep(PUBLISHED).await;

@@ -36,7 +36,7 @@ use self::{
     rules::{HeldAs, held_as},
 };
 use super::references::{ReferenceTable, short_hash};
-use crate::names::catalogue::{Catalogue, migrate::is_stored, now_milliseconds, trash_tree_name};
+use crate::names::catalogue::{Catalogue, migrate::is_stored, now_milliseconds};
 
 /// Number of records read per page, which takes about a millisecond.
 const PAGE_RECORDS: usize = 128;
@@ -57,10 +57,8 @@ pub struct HeldVersion {
 impl HeldVersion {
     /// Returns the publication with the name and version number that users see, or `None` for a trash tree.
     pub fn into_version(self) -> Option<Publication> {
-        let version = self.publication.lineage.snapshot_of.unwrap_or(self.publication.version);
-        let is_trash_tree =
-            self.name.as_deref().is_some_and(|name| self.publication.name == Some(trash_tree_name(name)));
-        (version > 0 && !is_trash_tree).then_some(Publication {
+        let version = self.publication.shown_number();
+        (!self.publication.is_trash_tree()).then_some(Publication {
             name: self.name,
             version,
             floor: version,

@@ -22,7 +22,6 @@ use super::{
     repair::{RepairDeps, RepairOverview, RepairService},
     transfer::PeerHandshake,
 };
-use crate::names::catalogue::owner_name;
 
 /// Number of nearest machines that are asked.
 const MAX_ASKED: usize = 20;
@@ -74,7 +73,7 @@ pub struct WantedCopies {
 impl WantedCopies {
     fn add(&mut self, publication: &Publication, local: PeerId) {
         self.counts.insert(publication.replicas);
-        let (examples, name) = match owner_name(publication) {
+        let (examples, name) = match publication.shown_name() {
             Some(name) => (&mut self.names, name),
             None => (&mut self.labels, &*publication.label),
         };

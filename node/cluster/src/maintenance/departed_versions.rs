@@ -163,7 +163,7 @@ impl DepartedVersionPruner {
             for highest in page.into_iter().filter(|highest| noted.contains(&highest.publisher)) {
                 if ledger.is_spent(&highest) {
                     ledger.purge(&highest);
-                } else if highest.lineage.snapshot_of.is_none() {
+                } else if highest.is_ordinary() {
                     writers.entry(highest.subject()).or_default().push(highest.publisher);
                 }
             }

@@ -77,7 +77,6 @@ pub use self::{
     publish::{PublicationDraft, PublishError, now_milliseconds},
     recovery::retire_identity,
     snapshots::{local_date, local_date_time, local_offset_minutes},
-    trash_trees::trash_tree_name,
 };
 use crate::{names::trash_clock::OverdueTrash, peers::member_list::SharedMemberList};
 
@@ -376,14 +375,4 @@ async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: 
 /// Encodes a publication as a gossip message.
 fn gossip_payload(signed: &SignedPublication) -> bytes::Bytes {
     announce::encode(signed).into()
-}
-
-/// Returns the name by which a user knows a publication. For a snapshot, which is published as `NAME@SERIES`, this is
-/// `NAME`.
-pub fn owner_name(publication: &Publication) -> Option<&str> {
-    let name = publication.name.as_deref()?;
-    match name.rsplit_once('@') {
-        Some((owner, _series)) if publication.lineage.snapshot_of.is_some() => Some(owner),
-        _ => Some(name),
-    }
 }

@@ -137,7 +137,7 @@ impl ArchiveFiller {
 
     fn is_current(&self, version: &Publication) -> bool {
         let is_highest = |highest: Publication| highest.version == version.version;
-        version.lineage.snapshot_of.is_none()
+        version.is_ordinary()
             && self.deps.repair.deps().catalogue.current(&version.publisher, &version.key()).is_some_and(is_highest)
     }
 

@@ -63,7 +63,7 @@ pub(super) async fn run(inspect: Inspect, repair: RepairService) {
         tokio::select! {
             change = changes.recv() => match change {
                 Ok(LiveChange::Added(version)) => {
-                    let is_new = version.is_content() && version.lineage.snapshot_of.is_none();
+                    let is_new = version.is_content() && version.is_ordinary();
                     if is_new && inspect.locate.is_elsewhere(&version.publisher) && backlog.len() < MAX_WAITING {
                         backlog.add_current(version);
                     }

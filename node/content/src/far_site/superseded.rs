@@ -7,7 +7,7 @@ use p2p_node_cluster::{
         repair::RepairService,
         site_records::{forget_superseded, keep_superseded, superseded},
     },
-    names::catalogue::{LiveChange, owner_name},
+    names::catalogue::LiveChange,
 };
 use p2p_node_store::StoreError;
 use p2p_protocol::catalogue::{EntryKey, Publication};
@@ -40,7 +40,7 @@ impl Backlog {
                 let arrival = self.arrived.remove(&(version.key(), version.version));
                 // `status` may have vouched for the version between two checks of this task.
                 let was_complete = arrival.is_none_or(|time| repair.has_completed_since(time.into_std()));
-                let is_named = version.name.is_some() && owner_name(&version) == version.name.as_deref();
+                let is_named = version.name.is_some() && version.is_ordinary();
                 if was_complete && is_named && version.is_content() && self.unsaved.len() < MAX_VERSIONS {
                     self.unsaved.push(version);
                 }

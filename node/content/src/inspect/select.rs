@@ -271,7 +271,7 @@ impl Inspect {
             ContentPathBase::Root(root) => {
                 let mut seen = HashSet::new();
                 let versions = self.catalogue.all_with_root(root).into_iter();
-                let subjects = versions.filter(|of| of.lineage.snapshot_of.is_none()).map(|version| version.subject());
+                let subjects = versions.filter(|of| of.is_ordinary()).map(|version| version.subject());
                 subjects
                     .filter(|subject| seen.insert(subject.clone()))
                     .map(|subject| self.catalogue.shared(&subject))

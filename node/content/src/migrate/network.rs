@@ -127,7 +127,7 @@ impl CatalogueStaging<'_> {
                 && filter.includes(current)
             {
                 self.adopted.entry(name.clone()).or_default().push(current.publisher);
-                if current.lineage.snapshot_of.is_none() {
+                if current.is_ordinary() {
                     shared.insert(name.clone());
                 } else if let Some(name) = name_of_setting(current) {
                     shared.insert(name);
@@ -138,7 +138,7 @@ impl CatalogueStaging<'_> {
             if let Some(name) = version.name.clone()
                 && filter.includes(&version)
             {
-                shared.extend(version.lineage.snapshot_of.is_none().then(|| name.clone()));
+                shared.extend(version.is_ordinary().then(|| name.clone()));
                 self.archived.entry(name).or_default().push(version);
             }
         }

@@ -135,7 +135,7 @@ pub async fn survey(
         let versions = versions?;
         tokio::task::coop::consume_budget().await;
         let Some(current) = versions.last().filter(|current| !current.removed) else { continue };
-        let is_visible = current.lineage.snapshot_of.is_none();
+        let is_visible = current.is_ordinary();
         if !filter.includes(current) {
             if is_visible && !filter.is_left_folder(current) {
                 content.left += 1;

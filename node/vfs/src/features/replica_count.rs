@@ -13,10 +13,7 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use p2p_node_cluster::{
-    copies::{copy_check::MAX_PUBLICATIONS, holders::HolderFinder},
-    names::catalogue::owner_name,
-};
+use p2p_node_cluster::copies::{copy_check::MAX_PUBLICATIONS, holders::HolderFinder};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
@@ -257,7 +254,7 @@ impl Features {
         let mut pages = self.deps.catalogue.live_pages();
         while let Some(page) = pages.try_next().await? {
             for version in page.into_iter().filter(&mut takes) {
-                let subject = match owner_name(&version) {
+                let subject = match version.shown_name() {
                     Some(name) => EntrySubject::Name(name.to_owned()),
                     None => version.subject(),
                 };
@@ -268,7 +265,7 @@ impl Features {
         for (subject, mut versions) in groups {
             tokio::task::coop::consume_budget().await;
             versions.sort_by(|a, b| a.name.cmp(&b.name).then(b.version.cmp(&a.version)));
-            let name = owner_name(&versions[0]).unwrap_or(&versions[0].label).to_owned();
+            let name = versions[0].shown_name().unwrap_or(&versions[0].label).to_owned();
             let shared = self.deps.catalogue.shared(&subject);
             let is_head = |version: &Publication| {
                 let mut heads = shared.active().flat_map(Timeline::heads);

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use p2p_node_cluster::{
     copies::{archive::HeldVersion, site_records::superseded},
-    names::catalogue::{now_milliseconds, trash_tree_name},
+    names::catalogue::now_milliseconds,
 };
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
@@ -21,7 +21,7 @@ use p2p_node_util::{
     boxed,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback},
 };
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, RoleMark, SharedName};
 use serde::{Deserialize, Serialize};
 
 use super::History;
@@ -70,11 +70,12 @@ pub struct DroppedVersion {
 /// Presents a version that has left the catalogue as a snapshot, so that it can be restored although it is not in its
 /// timeline.
 fn as_snapshot(shared: &SharedName, name: &str, old: Publication) -> Option<Publication> {
-    let own_line = if old.lineage.snapshot_of.is_none() { shared.timeline_of(&old) } else { None };
+    let own_line = if old.is_ordinary() { shared.timeline_of(&old) } else { None };
     let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
     let line = own_line.or_else(of_publisher)?;
-    let version = number(&old);
-    let lineage = Lineage { origins: line.current().origins(), snapshot_of: Some(version), ..old.lineage.own_part() };
+    let version = old.shown_number();
+    let lineage =
+        Lineage { origins: line.current().origins(), mark: RoleMark::snapshot(version), ..old.lineage.own_part() };
     Some(Publication { name: Some(name.to_owned()), version, floor: version, lineage, ..old })
 }
 
@@ -82,14 +83,9 @@ fn key_of(name: &str, publication: &[u8]) -> Bytes {
     DROPPED.key(name, &blake3::hash(publication).as_bytes()[..16])
 }
 
-/// Returns the number by which a user knows a version or snapshot, or 0 for a trash tree.
-fn number(kept: &Publication) -> u64 {
-    kept.lineage.snapshot_of.unwrap_or(kept.version)
-}
-
 /// Returns the number of different versions among versions, snapshots and trash trees.
 fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
-    let numbers = kept.map(number).filter(|number| *number > 0);
+    let numbers = kept.filter(|kept| !kept.is_trash_tree()).map(Publication::shown_number);
     numbers.collect::<HashSet<_>>().len() as u64
 }
 
@@ -343,8 +339,7 @@ impl History {
     /// Returns the trash trees recorded as dropped for the name of `version`.
     pub(super) fn dropped_trash_trees(&self, version: &Publication) -> Result<Vec<DroppedVersion>> {
         let name = version.name.as_deref().unwrap_or_default();
-        let entry = Some(trash_tree_name(name));
-        Ok(self.load_dropped(Some(name))?.into_values().flatten().filter(|of| of.version.name == entry).collect())
+        Ok(self.load_dropped(Some(name))?.into_values().flatten().filter(|of| of.version.is_trash_tree()).collect())
     }
 
     /// Returns the dropped versions of one name or of all, sorted by name and then newest first. A snapshot is returned
@@ -357,7 +352,7 @@ impl History {
         for listed in self.all_dropped(name)?.chunk_by(|a, b| a.version.name == b.version.name) {
             // Omit versions that are still retained: a snapshot can outlive its version, and vice versa.
             let kept = self.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
-            let mut seen: HashSet<_> = kept.iter().map(|kept| (number(kept), kept.root)).collect();
+            let mut seen: HashSet<_> = kept.iter().map(|kept| (kept.shown_number(), kept.root)).collect();
             found.extend(listed.iter().filter(|of| seen.insert((of.version.version, of.version.root))).cloned());
         }
         Ok(found)
@@ -368,8 +363,8 @@ impl History {
     fn all_dropped(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
         let mut found = Vec::new();
         for (name, mut listed) in self.load_dropped(name)? {
-            listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
-            listed.retain(|of| number(&of.version) > 0 && of.version.name != Some(trash_tree_name(&name)));
+            listed.sort_by_key(|of| (Reverse(of.version.shown_number()), of.version.is_snapshot()));
+            listed.retain(|of| !of.version.is_trash_tree());
             let shared = self.names().writable(&name);
             for dropped in listed {
                 let Some(version) = as_snapshot(&shared, &name, dropped.version) else { continue };
@@ -433,7 +428,7 @@ impl History {
         }
         let staying = line.versions().iter().filter(|old| old.is_content()).zip(1..keep);
         let lowest = staying.last().map_or(u64::MAX, |(old, _)| old.version);
-        let goes = |old: &&Publication| old.publisher == self.names().local() && number(old) < lowest;
+        let goes = |old: &&Publication| old.publisher == self.names().local() && old.shown_number() < lowest;
         count_versions(self.deps.catalogue.kept_for(&name).iter().filter(goes))
     }
 }

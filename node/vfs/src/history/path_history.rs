@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{ContentKind, Lineage, Publication},
+    catalogue::{ContentKind, Publication, RoleMark},
     dag::ChildLink,
 };
 use tokio::time::timeout;
@@ -169,7 +169,7 @@ impl History {
                 version: number,
                 publisher: batch.view.tree().head.publisher,
                 time_milliseconds: batch.name.removed_milliseconds,
-                lineage: Lineage { snapshot_of: Some(number), ..Lineage::default() },
+                lineage: RoleMark::snapshot(number).into(),
                 ..found.clone()
             };
             let logs = batch.view.logs_of(&batch.name.locate(path)).await.unwrap_or_default();

@@ -11,12 +11,12 @@
 
 use std::{cmp::Reverse, collections::HashSet};
 
-use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
+use p2p_node_cluster::names::catalogue::PublicationDraft;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
-    catalogue::{ContentKind, Publication},
+    catalogue::{ContentKind, Publication, SnapshotSeries},
     dag::{ChildLink, attribute_path},
     seal::WrappedKey,
 };
@@ -257,7 +257,7 @@ impl History {
         edits: Vec<TreeEdit>,
         wait: CopyWait,
     ) -> Result<PublicationDraft> {
-        let name = trash_tree_name(current.name.as_deref().unwrap_or_default());
+        let name = SnapshotSeries::Trash.name(current.name.as_deref().unwrap_or_default());
         let old = old.map(|old| self.names().open_version(old.clone())).transpose()?;
         let key = wrapped_key.and_then(|wrapped| self.trees().unwrap_key(&wrapped)).map(|root| root.key);
         let nodes = self.trees().new_nodes(&name, current.replicas, key);

@@ -121,9 +121,7 @@ impl PathAnchor {
     pub(crate) fn precedes(&self, version: &Publication) -> bool {
         match self.by.as_ref().and_then(|by| by.parse::<PeerId>().ok()) {
             // A snapshot does not record its ancestors.
-            Some(by) if version.lineage.snapshot_of.is_some() => {
-                version.version > self.since || version.contains(&by, self.since)
-            }
+            Some(by) if version.is_snapshot() => version.version > self.since || version.contains(&by, self.since),
             Some(by) => version.contains(&by, self.since),
             None => version.version >= self.since,
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{EntrySubject, Publication, Timeline},
+    catalogue::{EntrySubject, Note, Publication, Timeline},
 };
 
 use super::{Names, anchor::origins};
@@ -100,7 +100,7 @@ impl Names {
         let catalogue = &self.deps.catalogue;
         let notes = catalogue.rename_entries(line).into_iter().flat_map(|entry| catalogue.current_with_name(&entry));
         let note = notes.filter(|note| !catalogue.is_excluded(&note.publisher)).max_by_key(|note| note.version)?;
-        let last_before = note.lineage.snapshot_of?;
+        let Note::Renamed { last_version: last_before } = note.note()? else { return None };
         if version > last_before || line.versions().iter().any(|old| old.version <= last_before) {
             return None;
         }

@@ -10,7 +10,7 @@ use futures::{future::join_all, stream::BoxStream};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, lock, plain_text::unicode_forms};
-use p2p_protocol::catalogue::{Publication, SharedName, WriterKind};
+use p2p_protocol::catalogue::{Publication, Role, SharedName, WriterKind};
 use tokio::time::{sleep_until, timeout};
 
 use super::{Writer, volume::Volume};
@@ -192,7 +192,7 @@ impl Writer {
             self.names().find_after_catalogue_sync(reference, || self.deps.inspect.history(reference)).await?;
         versions.retain(|version| self.names().may_see(version));
         // Hide removals that only drop a machine's last version rather than removing the name.
-        versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
+        versions.retain(|version| version.role() != Role::HiddenRemoval);
         // Also hide a removal made on behalf of a locked-out or departed machine, if a later version exists.
         let highest = versions.iter().map(|version| version.version).max().unwrap_or(0);
         let catalogue = &self.deps.catalogue;

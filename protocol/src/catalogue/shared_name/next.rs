@@ -9,7 +9,9 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use super::{SharedName, Timeline};
 use crate::{
     PeerId,
-    catalogue::{BaseVersion, Lineage, Publication, ShortPublisher, TimelineOrigin, lineage::MAX_LINEAGE_BYTES},
+    catalogue::{
+        BaseVersion, Lineage, Publication, RoleMark, ShortPublisher, TimelineOrigin, lineage::MAX_LINEAGE_BYTES,
+    },
 };
 
 /// Maximum number of origins, and of heads listed as not replaced (`Lineage::spares`), in a new lineage. Both lists fit
@@ -235,8 +237,8 @@ impl SharedName {
             return (self.lowest_by(local)? < needed).then(|| self.with_floor(highest.clone(), needed));
         }
         // A floor cannot exceed the last version, so dropping that version takes a removal. The removal keeps the
-        // lineage, so it replaces nothing new, and is flagged as a snapshot so that listings do not show it.
-        let lineage = Lineage { snapshot_of: Some(highest.version), trash: false, ..highest.lineage.clone() };
+        // lineage, so it replaces nothing new, and is marked like a snapshot so that listings do not show it.
+        let lineage = Lineage { mark: RoleMark::snapshot(highest.version), trash: false, ..highest.lineage.clone() };
         let version = highest.version.checked_add(1)?;
         Some(Publication { version, floor: version, removed: true, lineage, ..highest.clone() })
     }

@@ -4,6 +4,8 @@
 //! Days are measured in the archive's own running time. A flood of versions therefore cannot displace earlier versions,
 //! whatever timestamps it claims.
 
+use p2p_protocol::catalogue::Role;
+
 use super::record::ArchiveRecord;
 
 const FIRST_OF_DAY: u64 = 10;
@@ -44,8 +46,8 @@ pub(super) fn move_up(record: &mut ArchiveRecord) -> bool {
 /// Returns how a version is retained after its withdrawal, or `None` if it is not retained. `above` is the number of
 /// the entry's records with a higher version number.
 pub(super) fn held_as(record: &ArchiveRecord, above: usize) -> Option<HeldAs> {
-    // A trash tree has `snapshot_of == Some(0)` and is rewritten on every deletion, so it does not count as a snapshot.
-    let is_snapshot = record.publication.lineage.snapshot_of.is_some_and(|version| version > 0);
+    // A machine's own trash tree is rewritten on every deletion, so it does not count as a snapshot.
+    let is_snapshot = matches!(record.publication.role(), Role::Snapshot { .. } | Role::TrashTree { number: 1.. });
     let has_ended_its_day = !record.is_followed && above > 0;
     if record.is_released {
         None

@@ -26,10 +26,7 @@ use tokio::{
 };
 
 use super::{RepairDeps, RepairError, RepairService};
-use crate::{
-    copies::references::{ReferenceTable, UnreadableKey, UnreadableNote, short_hash},
-    names::catalogue::owner_name,
-};
+use crate::copies::references::{ReferenceTable, UnreadableKey, UnreadableNote, short_hash};
 
 /// Running time for which a version must be unreadable before the user is told, capped at the grace period. It is long
 /// enough that a laptop being offline overnight is not reported.
@@ -193,7 +190,7 @@ fn is_stored(deps: &RepairDeps, node: &Cid) -> bool {
 /// Returns the name of `source`, or its root CID if it is unnamed content. Returns `None` for a pin.
 fn name_of(deps: &RepairDeps, source: &IndexerSource) -> Option<String> {
     let current = deps.catalogue.current(&source.publisher?, &source.entry?)?;
-    Some(owner_name(&current).map_or_else(|| current.root.to_string(), str::to_owned))
+    Some(current.shown_name().map_or_else(|| current.root.to_string(), str::to_owned))
 }
 
 fn save(table: &ReferenceTable, changes: &[(UnreadableKey, Option<UnreadableNote>)]) {

@@ -8,11 +8,14 @@ use std::collections::BTreeSet;
 
 use p2p_protocol::{
     PeerId,
-    catalogue::{Lineage, MAX_VERSIONS, Publication, SharedName, ShortPublisher, Timeline},
+    catalogue::{
+        Lineage, MAX_VERSIONS, NoteKind, Publication, Role, RoleMark, SharedName, ShortPublisher, SnapshotSeries,
+        Timeline,
+    },
 };
 
 pub use super::copy_settings::name_of_setting;
-use super::{notes::NoteKind, snapshots::SnapshotSeries, trash_trees::newest_trees};
+use super::trash_trees::newest_trees;
 
 /// A group of timelines that share one name in the new network.
 #[derive(Debug)]
@@ -59,7 +62,7 @@ impl<'a> AdoptedFolder<'a> {
 
     /// Returns the latest of `notes`, rewritten as this node's own note for the folder under its new `name`.
     pub fn copy_note(&self, name: &str, notes: Vec<Publication>) -> Option<Publication> {
-        let latest = notes.into_iter().max_by_key(|note| (note.version, note.lineage.snapshot_of))?;
+        let latest = notes.into_iter().max_by_key(|note| (note.version, note.note()))?;
         let entry = NoteKind::Copies.entry_name(name, self.current().origins().first()?);
         Some(Publication { publisher: self.local, name: Some(entry), label: name.to_owned(), ..latest })
     }
@@ -72,15 +75,14 @@ impl<'a> AdoptedFolder<'a> {
         let last_used = series.iter().flatten().map(|snapshot| snapshot.version).max().unwrap_or(0);
         let writers = BTreeSet::from_iter(self.lines.iter().flat_map(|line| line.keepers()));
         for snapshots in &mut series {
-            snapshots
-                .retain(|of| of.is_content() && of.lineage.snapshot_of.is_some() && writers.contains(&of.publisher));
+            snapshots.retain(|of| of.is_content() && !of.is_ordinary() && writers.contains(&of.publisher));
         }
         let [days, mut months, mut deleted, trees] = series;
         let (mut versions, mut displaced) = self.number_versions(name);
         // Several machines together can retain more versions than one entry holds.
         displaced.extend(versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)));
         for mut version in displaced {
-            version.lineage.snapshot_of = Some(version.version);
+            version.lineage.mark = RoleMark::snapshot(version.version);
             // Edits would be pruned within a day anyway, so they join the expiring `deleted` series rather than the
             // monthly one.
             let is_edit = version.terms().is_edit || version.lineage.writer.is_some();
@@ -157,15 +159,15 @@ impl<'a> AdoptedFolder<'a> {
         trees.sort_by_key(|tree| tree.version);
         let mut trees = newest_trees(trees.iter().rev());
         for (number, tree) in (1..).zip(&mut trees) {
-            if tree.publisher != self.local || tree.lineage.snapshot_of != Some(0) {
-                tree.lineage.snapshot_of = Some(number);
+            if tree.publisher != self.local || tree.role() != (Role::TrashTree { number: 0 }) {
+                tree.lineage.mark = RoleMark::trash_tree(number);
             }
         }
         trees
     }
 
     fn series_entry(&self, entry: &str, mut snapshots: Vec<Publication>, first: u64) -> Vec<Publication> {
-        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
+        snapshots.sort_by_key(Publication::shown_number);
         let adopt = |(snapshot, version): (Publication, u64)| Publication {
             publisher: self.local,
             name: Some(entry.to_owned()),

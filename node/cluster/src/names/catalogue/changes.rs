@@ -72,7 +72,7 @@ pub struct VersionArrivals {
 
 impl VersionArrivals {
     pub(super) fn note(&self, version: &Publication) {
-        let is_copy = version.lineage.snapshot_of.is_some() || version.lineage.revision.is_some();
+        let is_copy = !version.is_ordinary() || version.lineage.revision.is_some();
         if version.is_content() && !is_copy {
             let saved_at = version.time_milliseconds / 1000;
             lock(&self.oldest).entry(version.name.clone()).and_modify(|at| *at = saved_at.min(*at)).or_insert(saved_at);

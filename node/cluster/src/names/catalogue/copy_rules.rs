@@ -13,14 +13,14 @@ use std::{
 
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::lock;
-use p2p_protocol::catalogue::{Publication, ShortPublisher};
+use p2p_protocol::catalogue::{Publication, ShortPublisher, name_tag};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use super::{copy_settings::name_of_setting, records::NetworkTag};
 use crate::names::trash_clock::TrashClock;
 
-/// The saved rules of each name, keyed by network tag and the name's [tag](tag_of).
+/// The saved rules of each name, keyed by network tag and the name's [tag](name_tag).
 const RULES: RecordTable<RuledName> = RecordTable::json(RecordKind::CopyRule);
 pub(crate) const FORMATS: StoredFormats = &[&RULES];
 
@@ -84,7 +84,7 @@ pub(super) struct RuledTimeline {
 
 impl RuledTimeline {
     fn includes(&self, version: &Publication) -> bool {
-        if version.lineage.snapshot_of.is_some() {
+        if !version.is_ordinary() {
             return self.publishers.contains(&ShortPublisher::from(&version.publisher).0);
         }
         version.origins().iter().any(|origin| self.origins.contains(&(origin.founder.0, origin.generation)))
@@ -119,20 +119,15 @@ pub(crate) struct CopyRules {
     prefix: Vec<u8>,
 }
 
-/// Returns a name's tag: the hex digits of its hash, with which the entry names of its snapshots end.
-fn tag_of(name: &str) -> String {
-    blake3::hash(name.as_bytes()).to_hex()[..16].to_owned()
-}
-
 impl CopyRuleTable {
     fn name_of(&self, version: &Publication) -> Option<&RuledName> {
         if self.by_tag.is_empty() {
             return None;
         }
-        let name = version.name.as_ref()?;
-        match version.lineage.snapshot_of {
-            Some(_) => self.by_tag.get(name.rsplit('-').next()?),
-            None => self.by_tag.get(&tag_of(name)),
+        if version.is_ordinary() {
+            self.by_tag.get(&name_tag(version.name.as_ref()?))
+        } else {
+            self.by_tag.get(version.hidden_name()?.tag)
         }
     }
 }
@@ -143,7 +138,7 @@ impl CopyRules {
         let prefix = [RULES.prefix(), &network].concat();
         let mut table = CopyRuleTable { unreviewed, ..CopyRuleTable::default() };
         for (_, ruled) in RULES.list_readable(store, &prefix)? {
-            table.by_tag.insert(tag_of(&ruled.name), ruled);
+            table.by_tag.insert(name_tag(&ruled.name), ruled);
         }
         Ok(Self {
             table: Mutex::new(table),
@@ -220,18 +215,18 @@ impl CopyRules {
     }
 
     pub(super) fn timelines_of(&self, name: &str) -> Vec<RuledTimeline> {
-        lock(&self.table).by_tag.get(&tag_of(name)).map(|ruled| ruled.timelines.clone()).unwrap_or_default()
+        lock(&self.table).by_tag.get(&name_tag(name)).map(|ruled| ruled.timelines.clone()).unwrap_or_default()
     }
 
     /// Replaces the rules of a name. A name without rules stays in the table, because its versions may not have arrived
     /// yet.
     pub(super) fn replace(&self, name: &str, timelines: Vec<RuledTimeline>) {
         let mut table = lock(&self.table);
-        let ruled = table.by_tag.entry(tag_of(name)).or_default();
+        let ruled = table.by_tag.entry(name_tag(name)).or_default();
         name.clone_into(&mut ruled.name);
         if ruled.timelines != timelines {
             ruled.timelines = timelines;
-            table.unsaved.insert(tag_of(name));
+            table.unsaved.insert(name_tag(name));
             self.changes.send_replace(());
             self.has_work.notify_one();
         }

@@ -10,24 +10,23 @@ use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     PeerId,
-    catalogue::{EntrySubject, Lineage, MAX_REPLICAS, Publication, ShortPublisher, Timeline},
+    catalogue::{EntrySubject, Note, NoteKind, Publication, RoleMark, ShortPublisher, Timeline},
 };
 
 use super::{
     Catalogue, CataloguePublisher, PublishError,
     copy_rules::{CopyRule, RuledTimeline},
-    notes::NoteKind,
 };
 use crate::names::trash_clock::TrashClock;
 
-/// If `note` looks like a replica-count setting, returns the name that it applies to.
+/// If `note` sets a replica count, returns the name that it applies to.
 pub fn name_of_setting(note: &Publication) -> Option<String> {
-    let is_setting = note.removed && note.lineage.snapshot_of.is_some() && note.name.as_ref()?.contains("@copies-");
-    is_setting.then(|| note.label.clone())
+    matches!(note.note(), Some(Note::Copies { .. })).then(|| note.label.clone())
 }
 
+/// Returns the replica count that a note sets, or 0 if each version's own count applies.
 fn count_in(note: &Publication) -> u8 {
-    note.lineage.snapshot_of.unwrap_or(0).min(MAX_REPLICAS.into()) as u8
+    if let Some(Note::Copies { count: Some(count) }) = note.note() { count } else { 0 }
 }
 
 impl Catalogue {
@@ -114,7 +113,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn set_copies(&self, line: &Timeline, copies: Option<u8>) -> Result<Publication, PublishError> {
         let name = line.current().name.clone().ok_or(PublishError::NotFound)?;
-        let lineage = Lineage { snapshot_of: Some(copies.unwrap_or(0).into()), ..Lineage::default() };
+        let lineage = RoleMark::note(Note::Copies { count: copies }).into();
         let note = self.publish_note(NoteKind::Copies, line, name.clone(), lineage).await?;
         self.review_copies(&name);
         Ok(note)

@@ -13,20 +13,16 @@ use std::{
 };
 
 use p2p_node_util::{boxed, lock};
-use p2p_protocol::catalogue::{CatalogueMap, EntryKey, EntrySubject, Lineage, MAX_VERSIONS, Publication};
+use p2p_protocol::catalogue::{
+    CatalogueMap, EntryKey, EntrySubject, HiddenKind, HiddenName, MAX_VERSIONS, Note, NoteKind, Publication, RoleMark,
+    SnapshotSeries,
+};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{
-    Catalogue, CataloguePublisher, LiveChange, PublishError,
-    ledger::PublishDecision,
-    notes::{NoteKind, as_note},
-    snapshots::hidden_name,
-};
+use super::{Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::PublishDecision, notes::as_note};
 
-const ANNOUNCEMENT: &str = "dropped";
-/// The kinds of entry whose dropped version numbers an announcement lists, in that order. The first is the name's own
-/// entry, and the others are its snapshot series.
-const ENTRY_KINDS: [&str; 5] = ["", "days", "months", "deleted", "trash"];
+/// The number of ranges in an announcement: one for the name's own entry, and then one for each series.
+const RANGES: usize = 1 + SnapshotSeries::ALL.len();
 /// How long a dropped version is remembered while its announcement is awaited. If gossip loses the announcement, the
 /// next catalogue sync delivers it.
 const PATIENCE: Duration = Duration::from_secs(900);
@@ -37,26 +33,25 @@ const MAX_WAITING: usize = 2 * MAX_VERSIONS;
 /// Identifies the announcement entry, and the range within it, that would list a publication as dropped.
 struct AnnouncedAt {
     name: String,
-    /// Index into [`ENTRY_KINDS`].
-    kind: usize,
+    /// Less than [`RANGES`].
+    range: usize,
 }
 
 impl AnnouncedAt {
     fn of(publication: &Publication) -> Option<Self> {
         let name = publication.name.as_ref()?;
-        if publication.lineage.snapshot_of.is_none() {
-            return Some(Self { name: hidden_name(name, ANNOUNCEMENT), kind: 0 });
+        if publication.is_ordinary() {
+            return Some(Self { name: HiddenKind::Dropped.name(name), range: 0 });
         }
-        let (stem, ending) = name.rsplit_once('@')?;
-        let (kind, hash) = ending.split_once('-')?;
-        let kind = ENTRY_KINDS.iter().position(|known| *known == kind)?;
-        Some(Self { name: format!("{stem}@{ANNOUNCEMENT}-{hash}"), kind })
+        let entry = publication.hidden_name()?;
+        let series = SnapshotSeries::ALL.into_iter().position(|series| entry.kind == HiddenKind::Series(series))?;
+        Some(Self { name: HiddenName { kind: HiddenKind::Dropped, ..entry }.to_string(), range: 1 + series })
     }
 }
 
 /// Reads the dropped numbers of one entry from an announcement's label.
-fn announced_numbers(announcement: &Publication, kind: usize) -> Option<Range<u64>> {
-    let (start, end) = announcement.label.split(' ').nth(kind)?.split_once('-')?;
+fn announced_numbers(announcement: &Publication, range: usize) -> Option<Range<u64>> {
+    let (start, end) = announcement.label.split(' ').nth(range)?.split_once('-')?;
     Some(start.parse().ok()?..end.parse().ok()?)
 }
 
@@ -104,7 +99,7 @@ impl RecentDrops {
         while waiting.len() > MAX_WAITING || waiting.front().is_some_and(|first| first.since.elapsed() > PATIENCE) {
             waiting.pop_front();
         }
-        if merged.removed && merged.lineage.snapshot_of.is_some() {
+        if merged.removed && !merged.is_ordinary() {
             self.may_be_announced.notify_one();
         }
     }
@@ -114,9 +109,9 @@ impl Catalogue {
     /// Returns the publications that keep content of a name, as they were signed: versions, snapshots and trash trees.
     pub fn kept_for(&self, name: &str) -> Vec<Publication> {
         let mut kept: Vec<_> = self.writable(name).versions().cloned().collect();
-        for kind in &ENTRY_KINDS[1..] {
-            let series = self.writable(&hidden_name(name, kind));
-            kept.extend(series.versions().filter(|of| of.lineage.snapshot_of.is_some()).cloned());
+        for series in SnapshotSeries::ALL {
+            let series = self.writable(&series.name(name));
+            kept.extend(series.versions().filter(|of| !of.is_ordinary()).cloned());
         }
         kept.retain(Publication::is_content);
         kept
@@ -125,7 +120,7 @@ impl Catalogue {
     /// Returns each machine's latest drop announcement for a name, and each machine's requests to forget versions of
     /// the name.
     pub fn notes_of_drops(&self, name: &str) -> Vec<Publication> {
-        let mut notes = self.current_with_name(&hidden_name(name, ANNOUNCEMENT));
+        let mut notes = self.current_with_name(&HiddenKind::Dropped.name(name));
         for origin in self.writable(name).timelines().iter().flat_map(|line| line.current().origins()) {
             notes.extend(self.current_with_name(&NoteKind::Forget.entry_name(name, &origin)));
         }
@@ -138,7 +133,7 @@ impl Catalogue {
         let publications = match subject {
             EntrySubject::Root(root) => self.all_with_root(root).into_iter().filter(|of| of.name.is_none()).collect(),
             EntrySubject::Name(name) => {
-                let hidden = ENTRY_KINDS[1..].iter().flat_map(|kind| self.current_with_name(&hidden_name(name, kind)));
+                let hidden = SnapshotSeries::ALL.iter().flat_map(|series| self.current_with_name(&series.name(name)));
                 [self.current_with_name(name), hidden.collect()].concat()
             }
         };
@@ -147,10 +142,10 @@ impl Catalogue {
 
     /// Returns the name that a version, snapshot or trash tree belongs to, if it can be determined.
     pub fn name_behind(&self, publication: &Publication) -> Option<String> {
-        if publication.lineage.snapshot_of.is_none() {
+        if publication.is_ordinary() {
             return publication.name.clone();
         }
-        self.name_with_hidden(publication, ENTRY_KINDS[AnnouncedAt::of(publication)?.kind])
+        matches!(publication.hidden_name()?.kind, HiddenKind::Series(_)).then(|| self.name_with_hidden(publication))?
     }
 
     /// Waits until an announcement may have arrived, and returns the publications that users of other machines have
@@ -179,7 +174,7 @@ impl Catalogue {
         }
         lock(&recent.waiting).retain(|WaitingDrop { publication, at, .. }| {
             if let Some(Some((announcement, name))) = announcements.get(&(publication.publisher, at.name.clone()))
-                && announced_numbers(announcement, at.kind).is_some_and(|all| all.contains(&publication.version))
+                && announced_numbers(announcement, at.range).is_some_and(|all| all.contains(&publication.version))
             {
                 dropped.entry(name.clone()).or_default().push(publication.clone());
                 return false;
@@ -191,19 +186,17 @@ impl Catalogue {
 
     /// Returns the name that an announcement is about.
     fn subject_of(&self, announcement: &Publication) -> Option<String> {
-        self.name_with_hidden(announcement, ANNOUNCEMENT).filter(|_| announcement.removed)
+        announcement.removed.then(|| self.name_with_hidden(announcement))?
     }
 
-    /// Returns the name to which `hidden`, a publication in a hidden entry of this `kind`, belongs. A long name is
-    /// truncated in the entry's name, and is found through the publication's root instead.
-    fn name_with_hidden(&self, hidden: &Publication, kind: &str) -> Option<String> {
-        let own_name = hidden.name.as_ref()?;
-        let is_subject = |name: &str| hidden_name(name, kind) == *own_name;
-        let (stem, _) = own_name.rsplit_once('@')?;
-        if is_subject(stem) {
-            return Some(stem.to_owned());
+    /// Returns the name to which `hidden`, a publication in a hidden entry, belongs. A long name is truncated in the
+    /// entry's name, and is found through the publication's root instead.
+    fn name_with_hidden(&self, hidden: &Publication) -> Option<String> {
+        let entry = hidden.hidden_name()?;
+        if entry.belongs_to(entry.stem) {
+            return Some(entry.stem.to_owned());
         }
-        self.all_with_root(&hidden.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
+        self.all_with_root(&hidden.root).into_iter().filter_map(|of| of.name).find(|name| entry.belongs_to(name))
     }
 }
 
@@ -214,16 +207,16 @@ impl CataloguePublisher {
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn announce_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), PublishError> {
-        let mut numbers: [Vec<u64>; ENTRY_KINDS.len()] = Default::default();
+        let mut numbers: [Vec<u64>; RANGES] = Default::default();
         for own in dropped.iter().filter(|of| of.publisher == self.ledger.local()) {
             if let Some(at) = AnnouncedAt::of(own) {
-                numbers[at.kind].push(own.version);
+                numbers[at.range].push(own.version);
             }
         }
         // The announcement repeats the newest version's root, by which receivers find a name that is too long to fit in
         // the announcement's entry name.
         let Some(newest) = self.writable(name).versions().next().cloned() else { return Ok(()) };
-        let name = hidden_name(name, ANNOUNCEMENT);
+        let name = HiddenKind::Dropped.name(name);
         let announcing = self.publish_derived(EntrySubject::Name(name.clone()), move |earlier, local| {
             let last = earlier.versions().filter(|of| of.publisher == local).max_by_key(|own| own.version);
             // If the entry has content, a user has chosen this name for their own data, and it must not be overwritten.
@@ -231,10 +224,10 @@ impl CataloguePublisher {
                 return None;
             }
             let mut ranges = Vec::new();
-            for (kind, mut numbers) in numbers.into_iter().enumerate() {
+            for (range, mut numbers) in numbers.into_iter().enumerate() {
                 // Each range includes the previous announcement's range, because a machine that was offline sees only
                 // the latest announcement.
-                if let Some(before) = last.and_then(|last| announced_numbers(last, kind))
+                if let Some(before) = last.and_then(|last| announced_numbers(last, range))
                     && !before.is_empty()
                 {
                     numbers.extend([before.start, before.end - 1]);
@@ -248,7 +241,7 @@ impl CataloguePublisher {
                 publisher: local,
                 name: Some(name),
                 label: ranges.join(" "),
-                lineage: Lineage { snapshot_of: Some(newest.version), ..Lineage::default() },
+                lineage: RoleMark::note(Note::Dropped { newest: newest.version }).into(),
                 ..as_note(newest, version)
             }))
         });

@@ -10,29 +10,27 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
-    catalogue::{EntryKey, EntrySubject, Lineage, MAX_NAME_BYTES, Publication},
+    catalogue::{EntryKey, EntrySubject, HiddenKind, MAX_NAME_BYTES, Note, Publication, RoleMark},
 };
 
-use super::{
-    Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, notes::as_note, snapshots::hidden_name,
-};
+use super::{Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, notes::as_note};
 
 /// The bytes that fit in one label.
 const PART_BYTES: usize = MAX_NAME_BYTES * 3 / 4;
 
 /// Maximum number of parts of a request: enough for about 4,000 paths.
-const MAX_PARTS: usize = 1024;
+const MAX_PARTS: u64 = 1024;
 
 fn listing_entry(number: u64) -> String {
-    hidden_name(&number.to_string(), "erasure")
+    HiddenKind::ErasureListing.name(&number.to_string())
 }
 
 fn part_entry(id: &str, part: u64) -> String {
-    hidden_name(&format!("{id}-{part}"), "erase")
+    HiddenKind::ErasurePart.name(&format!("{id}-{part}"))
 }
 
 fn report_entry(id: &str) -> String {
-    hidden_name(id, "erased")
+    HiddenKind::ErasureReport.name(id)
 }
 
 impl Catalogue {
@@ -44,7 +42,7 @@ impl Catalogue {
 
     /// Returns the request that `listing` lists, once all its parts have arrived.
     pub fn erasure_request(&self, listing: &Publication) -> Option<Vec<u8>> {
-        let parts = listing.lineage.snapshot_of.filter(|parts| *parts <= MAX_PARTS as u64)?;
+        let Note::ErasureListing { parts: parts @ ..=MAX_PARTS } = listing.note()? else { return None };
         let mut request = Vec::new();
         for part in 0..parts {
             let key = EntryKey::named(&listing.publisher, &part_entry(&listing.label, part));
@@ -78,15 +76,16 @@ impl CataloguePublisher {
         request: &[u8],
     ) -> Result<Publication, PublishError> {
         let parts = request.chunks(PART_BYTES);
-        let count = parts.len();
+        let count = parts.len() as u64;
         if count > MAX_PARTS {
             return Err(PublishError::invalid(version, "too many files were moved into the erased folder".to_owned()));
         }
         for (number, part) in (0..).zip(parts) {
-            self.publish_label(version, part_entry(id, number), BASE64.encode(part), 0).await?;
+            self.publish_label(version, part_entry(id, number), BASE64.encode(part), Note::ErasurePart).await?;
         }
         let unused = (0..).map(listing_entry).find(|entry| self.current_with_name(entry).is_empty());
-        self.publish_label(version, unused.unwrap_or_default(), id.to_owned(), count as u64).await
+        self.publish_label(version, unused.unwrap_or_default(), id.to_owned(), Note::ErasureListing { parts: count })
+            .await
     }
 
     /// Replaces this node's report on the request that `listing` lists.
@@ -95,7 +94,7 @@ impl CataloguePublisher {
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn report_erasure(&self, listing: &Publication, report: &[u8]) -> Result<Publication, PublishError> {
-        self.publish_label(listing, report_entry(&listing.label), BASE64.encode(report), 0).await
+        self.publish_label(listing, report_entry(&listing.label), BASE64.encode(report), Note::ErasureReport).await
     }
 
     async fn publish_label(
@@ -103,13 +102,13 @@ impl CataloguePublisher {
         base: &Publication,
         entry: String,
         label: String,
-        value: u64,
+        note: Note,
     ) -> Result<Publication, PublishError> {
         let base = base.clone();
         self.publish_derived(EntrySubject::Name(entry.clone()), move |notes, local| {
             let own = notes.versions().filter(|note| note.publisher == local);
             let version = own.map(|note| note.version).max().unwrap_or(0).checked_add(1)?;
-            let lineage = Lineage { snapshot_of: Some(value), ..Lineage::default() };
+            let lineage = RoleMark::note(note).into();
             let note = Publication { publisher: local, name: Some(entry), label, lineage, ..as_note(base, version) };
             Some(PublishDecision::Publish(note))
         })

@@ -10,11 +10,11 @@ use futures::TryStreamExt as _;
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     PeerId,
-    catalogue::{DEFAULT_KEEP, EntryKey, EntrySubject, NamePolicy, Publication, Timeline, WriterKind},
+    catalogue::{DEFAULT_KEEP, EntryKey, EntrySubject, NamePolicy, Publication, SnapshotSeries, Timeline, WriterKind},
     member_list::Departure,
 };
 
-use super::{Catalogue, PublishError, snapshots::SnapshotSeries};
+use super::{Catalogue, PublishError};
 
 /// A version or snapshot of a locked-out or departed machine that can be dropped once its waiting period is over.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ impl Catalogue {
         let mut pages = self.signed_live_pages();
         while let Some(page) = pages.try_next().await? {
             let theirs = page.into_iter().filter(|version| self.is_excluded(&version.publisher));
-            let versions = theirs.filter(|version| version.lineage.snapshot_of.is_none());
+            let versions = theirs.filter(|version| version.is_ordinary());
             entries.extend(versions.filter_map(|version| Some((version.name?, version.publisher))));
         }
         Ok(entries)
@@ -102,7 +102,7 @@ impl Catalogue {
             }
             for series in SnapshotSeries::ALL {
                 let snapshots = self.live_versions(writer, &series.name(name)).into_iter();
-                surplus.push((snapshots.take_while(|old| old.lineage.snapshot_of.is_some()).map(plain).collect(), 0));
+                surplus.push((snapshots.take_while(|old| !old.is_ordinary()).map(plain).collect(), 0));
             }
         }
         surplus.retain(|(entry, _)| !entry.is_empty());
@@ -112,7 +112,7 @@ impl Catalogue {
     /// Returns whether dropping `last` and the lower versions of its entry would leave the name's heads unchanged.
     pub(crate) fn can_spare(&self, last: &Publication) -> bool {
         let (shared, is_whole) = self.ledger.read_shared(&last.subject());
-        is_whole && (last.lineage.snapshot_of.is_some() || shared.can_spare(&last.publisher, last.version))
+        is_whole && (!last.is_ordinary() || shared.can_spare(&last.publisher, last.version))
     }
 
     /// Returns the live versions of one entry, lowest first. The result is empty if any version cannot be read.
@@ -133,7 +133,7 @@ impl Catalogue {
             let is_periodic = matches!(series, SnapshotSeries::Days | SnapshotSeries::Months);
             let mut going = Vec::new();
             for version in live(&series.name(name)) {
-                if version.lineage.snapshot_of.is_none_or(|number| is_periodic && number >= forgotten_below) {
+                if version.is_ordinary() || is_periodic && version.shown_number() >= forgotten_below {
                     has_snapshots = true;
                     break;
                 }

@@ -3,12 +3,11 @@
 //! Only its publisher can drop a version, so the request is published too, as a [note](super::notes).
 
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
-
-use super::{
-    Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, notes::NoteKind, shared::unless_gone,
-    snapshots::SnapshotSeries,
+use p2p_protocol::catalogue::{
+    EntrySubject, Note, NoteKind, Publication, RoleMark, SharedName, SnapshotSeries, Timeline,
 };
+
+use super::{Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, shared::unless_gone};
 
 impl Catalogue {
     /// Returns whether any machine has asked to forget versions in the timeline of `current`. The check reads no other
@@ -36,9 +35,12 @@ impl Catalogue {
         let origins = line.current().origins();
         let requests =
             origins.iter().flat_map(|origin| self.current_with_name(&NoteKind::Forget.entry_name(name, origin)));
-        let requests = requests.filter(|request| request.removed && !self.is_excluded(&request.publisher));
+        let requests = requests.filter(|request| !self.is_excluded(&request.publisher));
         // A request above the newest version is ignored, so that it cannot affect future versions.
-        let possible = requests.filter_map(|request| request.lineage.snapshot_of);
+        let possible = requests.filter_map(|request| match request.note()? {
+            Note::Forget { below } => Some(below),
+            _ => None,
+        });
         possible.filter(|below| *below <= line.versions()[0].version).max().unwrap_or(0)
     }
 }
@@ -52,7 +54,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn ask_to_forget(&self, line: &Timeline, below: u64) -> Result<Publication, PublishError> {
         let below = below.max(self.forgotten_below(line));
-        let lineage = Lineage { snapshot_of: Some(below), ..Lineage::default() };
+        let lineage = RoleMark::note(Note::Forget { below }).into();
         self.publish_note(NoteKind::Forget, line, line.current().label.clone(), lineage).await
     }
 

@@ -538,7 +538,7 @@ impl Ledger {
     /// Returns the event, if any, that watchers see when `new` is merged. Call it before the merge. `previous` is the
     /// current version of its entry.
     fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
-        if previous.into_iter().filter(|old| !old.removed).chain([new]).any(|of| of.lineage.snapshot_of.is_some()) {
+        if previous.into_iter().filter(|old| !old.removed).chain([new]).any(|of| !of.is_ordinary()) {
             return None;
         }
         if previous.is_some_and(|previous| previous.version > new.version) {

@@ -88,7 +88,7 @@ impl Catalogue {
 /// Returns the current version of each timeline. `highest` must contain the highest version of every entry of the names
 /// concerned.
 fn current_versions(ledger: &Ledger, mut highest: Vec<Publication>) -> Vec<Publication> {
-    highest.retain(|entry| !entry.removed && entry.lineage.snapshot_of.is_none());
+    highest.retain(|entry| !entry.removed && entry.is_ordinary());
     let (shared, single): (Vec<_>, Vec<_>) = {
         let shares_names = ledger.shares_names();
         let map = ledger.map();

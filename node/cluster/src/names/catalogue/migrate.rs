@@ -5,12 +5,13 @@ use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{DisplacedPublication, EntryKey, MergeOutcome, Publication, SignedPublication};
+use p2p_protocol::catalogue::{
+    DisplacedPublication, EntryKey, HiddenName, MergeOutcome, Publication, SignedPublication,
+};
 
 use super::{
     Catalogue, ChangeKind, PublishError,
     records::{self, NetworkTag, PublicationRecord},
-    snapshots::hidden_name,
 };
 
 /// Key prefixes of the records that belong to one network.
@@ -139,8 +140,7 @@ pub fn entry_prefix(key: &EntryKey) -> Vec<u8> {
 
 /// Returns whether `entry` is `name` itself or one of its hidden entries, such as a snapshot series.
 pub fn belongs_to(entry: &str, name: &str) -> bool {
-    let kind = entry.rsplit_once('@').and_then(|(_, ending)| ending.rsplit_once('-'));
-    entry == name || kind.is_some_and(|(kind, _)| hidden_name(name, kind) == entry)
+    entry == name || HiddenName::parse(entry).is_some_and(|hidden| hidden.belongs_to(name))
 }
 
 /// Returns whether a publication record holds a removal.

@@ -10,12 +10,12 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{
-        ContentKind, EntrySubject, Lineage, MAX_VERSIONS, NamePolicy, NextVersion, Publication, Timeline,
-        VersionParent, VersionTerms,
+        ContentKind, EntrySubject, Lineage, MAX_VERSIONS, NamePolicy, NextVersion, Note, NoteKind, Publication,
+        RoleMark, SnapshotSeries, Timeline, VersionParent, VersionTerms,
     },
 };
 
-use super::{Catalogue, CataloguePublisher, PublishError, notes::NoteKind, snapshots::SnapshotSeries};
+use super::{Catalogue, CataloguePublisher, PublishError};
 
 /// The new number of each earlier version, keyed by its old number and its root. The root is needed because two
 /// machines may have used the same number.
@@ -74,7 +74,7 @@ impl Catalogue {
         let identity = |snapshot: &Publication| (snapshot.root, snapshot.time_milliseconds);
         let mut seen: HashSet<_> = existing.iter().filter(|old| !old.removed).map(identity).collect();
         snapshots.retain(|snapshot| seen.insert(identity(snapshot)));
-        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
+        snapshots.sort_by_key(Publication::shown_number);
         let last = existing.first().map_or(0, |last| last.version);
         let floor = existing.iter().map(|old| old.floor).fold(1, u64::max);
         let append = |(snapshot, version): (Publication, u64)| Publication {
@@ -150,7 +150,7 @@ impl CataloguePublisher {
                 snapshots.extend(excess.iter().copied().cloned());
             }
             for snapshot in snapshots.iter_mut() {
-                snapshot.lineage.snapshot_of = Some(number_of(snapshot));
+                snapshot.lineage.mark = RoleMark::snapshot(number_of(snapshot));
             }
             past.extend(self.appended(series.name(name), std::mem::take(snapshots)));
         }
@@ -165,8 +165,8 @@ impl CataloguePublisher {
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn note_rename(&self, line: &Timeline, successor: &Publication) -> Result<Publication, PublishError> {
-        let lineage =
-            Lineage { snapshot_of: Some(line.current().version), origins: successor.origins(), ..Lineage::default() };
+        let mark = RoleMark::note(Note::Renamed { last_version: line.current().version });
+        let lineage = Lineage { mark, origins: successor.origins(), ..Lineage::default() };
         self.publish_note(NoteKind::Renamed, line, successor.name.clone().unwrap_or_default(), lineage).await
     }
 }

@@ -6,14 +6,13 @@
 use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
-    catalogue::{MAX_VERSIONS, Publication, Timeline},
+    catalogue::{MAX_VERSIONS, Publication, Role, RoleMark, SnapshotSeries, Timeline},
 };
 
 use super::{
     Catalogue, CataloguePublisher, PublishError, gossip_payload,
     ledger::{Ledger, PublishDecision},
     shared::unless_gone,
-    snapshots::SnapshotSeries,
     writer,
 };
 
@@ -66,10 +65,10 @@ impl Catalogue {
         let mut kept = self.kept_for(name);
         kept.retain(|old| old.publisher == machine);
         // A floor drops all lower versions, including those of other timelines.
-        if kept.iter().any(|old| old.lineage.snapshot_of.is_none() && !line.includes(old)) {
+        if kept.iter().any(|old| old.is_ordinary() && !line.includes(old)) {
             return Vec::new();
         }
-        kept.retain(|old| old.lineage.snapshot_of.is_some() || lowest_head.is_none_or(|head| old.version < head));
+        kept.retain(|old| !old.is_ordinary() || lowest_head.is_none_or(|head| old.version < head));
         kept
     }
 
@@ -77,11 +76,10 @@ impl Catalogue {
     /// snapshot.
     pub fn has_copy_of(&self, line: &Timeline, old: &Publication) -> bool {
         let name = line.current().name.as_deref().unwrap_or_default();
-        let number = Some(old.lineage.snapshot_of.unwrap_or(old.version));
+        let number = old.shown_number();
         let is_copy = |copy: &Publication| {
-            copy.lineage.snapshot_of == number
+            copy.role() == Role::Snapshot { of: number }
                 && copy.time_milliseconds == old.time_milliseconds
-                && copy.is_content()
                 && !self.has_departed(&copy.publisher)
         };
         self.named(&series_of_copy(name, old).name(name)).versions().any(is_copy)
@@ -128,7 +126,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn copy_as_snapshot(&self, name: &str, mut old: Publication) -> Result<()> {
         let series = series_of_copy(name, &old).name(name);
-        old.lineage.snapshot_of.get_or_insert(old.version);
+        old.lineage.mark = RoleMark::snapshot(old.shown_number());
         old.lineage.revision = None;
         for copy in self.appended(series, vec![old]) {
             if copy.version - copy.floor >= MAX_VERSIONS as u64 {

@@ -210,7 +210,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn restore(&self, version: Publication) -> Result<Publication> {
         self.publish_derived(version.subject(), move |name, local| {
-            let is_snapshot = version.lineage.snapshot_of.is_some();
+            let is_snapshot = version.is_snapshot();
             let is_kept = |line: &&Timeline| is_snapshot || line.versions().iter().any(|of| of.root == version.root);
             let line = name.timeline_of(&version).filter(is_kept)?;
             let selected = |other: &Timeline| other == line || name.successor_of(&version) == Some(other);

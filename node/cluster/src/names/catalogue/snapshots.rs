@@ -14,61 +14,31 @@ use jiff::{
     tz::TimeZone,
 };
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
+use p2p_protocol::catalogue::{
+    EntrySubject, Lineage, Publication, Role, RoleMark, SharedName, SnapshotSeries, Timeline,
+};
 
 use super::{
     Catalogue, CataloguePublisher, PublicationDraft, PublishError, ledger::PublishDecision, publish::removal_of,
     shared::unless_gone,
 };
 
-/// Maximum number of bytes of a name that are repeated in the names of its hidden entries.
-pub(super) const STEM_BYTES: usize = 200;
+/// The number of daily snapshots that are kept. The other series keep all of theirs.
+const DAYS_KEPT: u64 = 31;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum SnapshotSeries {
-    Days,
-    Months,
-    /// The versions from just before a path was deleted. Their publisher drops them after its trash period.
-    Deleted,
-    /// The [trash trees](super::trash_trees). They are not snapshots of a version, but are removed together with the
-    /// snapshots.
-    Trash,
+/// Returns the first day of the period of `series` that a time falls in.
+fn period(series: SnapshotSeries, time_milliseconds: u64) -> Date {
+    let date = local_date(time_milliseconds);
+    if series == SnapshotSeries::Months { date.first_of_month() } else { date }
 }
 
-impl SnapshotSeries {
-    pub(super) const OF_VERSIONS: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
-    pub(super) const ALL: [Self; 4] = [Self::Days, Self::Months, Self::Deleted, Self::Trash];
-
-    pub(super) fn name(self, of: &str) -> String {
-        hidden_name(of, ["days", "months", "deleted", "trash"][self as usize])
-    }
-
-    /// Returns the number of snapshots to keep in this series (0: all).
-    fn keep(self) -> u64 {
-        [31, 0, 0, 0][self as usize]
-    }
-
-    /// Returns the first day of the period that a time falls in.
-    fn period(self, time_milliseconds: u64) -> Date {
-        let date = local_date(time_milliseconds);
-        if matches!(self, Self::Months) { date.first_of_month() } else { date }
-    }
-
-    /// Returns whether a version made at the time `made` needs a snapshot at the time `now`, because it is the last of
-    /// its day or month. `newest` is the time of the series' latest snapshot. It is checked so that a clock that jumps
-    /// back and forth cannot create snapshots that evict those of real days.
-    fn is_due(self, made: u64, now: u64, newest: Option<u64>) -> bool {
-        let [made, now] = [made, now].map(|time| self.period(time));
-        let was_wrong = |newest| newest > made.max(now) && made < now;
-        made != now && newest.map(|time| self.period(time)).is_none_or(|newest| newest < made || was_wrong(newest))
-    }
-}
-
-/// Returns the name of the hidden entry of this `kind` that belongs to the name `of`. The hash suffix distinguishes
-/// long names that are truncated, and avoids collisions with names that users choose.
-pub(super) fn hidden_name(of: &str, kind: &str) -> String {
-    let stem = &of[..of.floor_char_boundary(STEM_BYTES)];
-    format!("{stem}@{kind}-{}", &blake3::hash(of.as_bytes()).to_hex()[..16])
+/// Returns whether a version made at the time `made` needs a snapshot at the time `now`, because it is the last of its
+/// day or month. `newest` is the time of the series' latest snapshot. It is checked so that a clock that jumps back and
+/// forth cannot create snapshots that evict those of real days.
+fn is_due(series: SnapshotSeries, made: u64, now: u64, newest: Option<u64>) -> bool {
+    let [made, now] = [made, now].map(|time| period(series, time));
+    let was_wrong = |newest| newest > made.max(now) && made < now;
+    made != now && newest.map(|time| period(series, time)).is_none_or(|newest| newest < made || was_wrong(newest))
 }
 
 /// Returns the date of a publication's time in this machine's time zone.
@@ -110,7 +80,7 @@ impl Catalogue {
         let Some(name) = &line.current().name else { return Vec::new() };
         let series: Vec<_> = series.iter().map(|series| self.named(&series.name(name))).collect();
         let as_version = |snapshot: &Publication| {
-            let version = snapshot.lineage.snapshot_of.filter(|_| snapshot.is_content())?;
+            let Role::Snapshot { of: version } = snapshot.role() else { return None };
             let newest = line.newest_by(&snapshot.publisher).filter(|own| version < own.version)?;
             let lineage = Lineage { origins: newest.origins(), ..snapshot.lineage.own_part() };
             Some(Publication { name: Some(name.clone()), version, floor: version, lineage, ..snapshot.clone() })
@@ -122,7 +92,7 @@ impl Catalogue {
 
     /// Returns this node's newest snapshot from before a deletion.
     pub fn snapshot_before_deletion(&self, name: &str) -> Option<Publication> {
-        self.newest_of(SnapshotSeries::Deleted, name).filter(|newest| newest.lineage.snapshot_of.is_some())
+        self.newest_of(SnapshotSeries::Deleted, name).filter(Publication::is_snapshot)
     }
 
     /// Drops this node's snapshots of the versions whose number is less than `below`. Snapshots taken before deletions
@@ -135,7 +105,7 @@ impl Catalogue {
     ) -> Result<(), PublishError> {
         for (series, below) in SnapshotSeries::OF_VERSIONS.into_iter().zip([below, below, deleted_below]) {
             let own = self.ledger.read_own(&EntrySubject::Name(series.name(name)));
-            let staying = own.versions().filter(|of| of.is_content() && of.lineage.snapshot_of >= Some(below));
+            let staying = own.versions().filter(|of| of.is_snapshot() && of.shown_number() >= below);
             let first = staying.map(|snapshot| snapshot.version).min();
             self.drop_until(series, name, first.map_or(u64::MAX, |first| first - 1)).await?;
         }
@@ -144,7 +114,7 @@ impl Catalogue {
 
     /// Drops this node's snapshots up to the number `last` of their series.
     async fn drop_until(&self, series: SnapshotSeries, name: &str, last: u64) -> Result<(), PublishError> {
-        let Some(newest) = self.newest_of(series, name).filter(|newest| newest.lineage.snapshot_of.is_some()) else {
+        let Some(newest) = self.newest_of(series, name).filter(|newest| !newest.is_ordinary()) else {
             return Ok(());
         };
         if newest.version <= last {
@@ -168,13 +138,13 @@ impl Catalogue {
         name: &str,
         version: &Publication,
     ) -> Result<Option<Publication>, PublishError> {
-        let is_chosen = self.newest_of(series, name).is_some_and(|newest| newest.lineage.snapshot_of.is_none());
+        let is_chosen = self.newest_of(series, name).is_some_and(|newest| newest.is_ordinary());
         if is_chosen {
             return Ok(None);
         }
-        let draft =
-            PublicationDraft { name: Some(series.name(name)), ..PublicationDraft::repeating(version, series.keep()) };
-        let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
+        let keep = if series == SnapshotSeries::Days { DAYS_KEPT } else { 0 };
+        let draft = PublicationDraft { name: Some(series.name(name)), ..PublicationDraft::repeating(version, keep) };
+        let lineage = RoleMark::snapshot(version.version).into();
         self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
     }
 
@@ -192,7 +162,7 @@ impl Catalogue {
         for series in SnapshotSeries::ALL.into_iter().filter(|_| is_whole) {
             for newest in self.current_with_name(&series.name(name)) {
                 let is_needed = shared.versions().any(|of| of.publisher == newest.publisher && of.is_content());
-                if is_needed || newest.removed || newest.lineage.snapshot_of.is_none() {
+                if is_needed || newest.removed || newest.is_ordinary() {
                     continue;
                 }
                 if newest.publisher == self.ledger.local() {
@@ -210,14 +180,14 @@ impl Catalogue {
     pub(super) async fn keep_as_snapshot(&self, version: &Publication) -> Result<bool, PublishError> {
         let Some(name) = version.name.as_ref().map(|name| SnapshotSeries::Months.name(name)) else { return Ok(false) };
         let series = self.ledger.read_own(&EntrySubject::Name(name.clone()));
-        let kept: Vec<_> = series.versions().filter(|of| of.is_content()).map(|of| of.lineage.snapshot_of).collect();
+        let kept: Vec<_> = series.versions().filter(|of| of.is_content()).map(Publication::role).collect();
         // A version that is not a snapshot means that a user has published their own data under the series' name.
-        if kept.contains(&None) {
+        if kept.contains(&Role::Version) {
             return Ok(false);
         }
-        if !kept.contains(&Some(version.version)) {
+        if !kept.contains(&Role::Snapshot { of: version.version }) {
             let draft = PublicationDraft { name: Some(name), ..PublicationDraft::repeating(version, 0) };
-            let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
+            let lineage = RoleMark::snapshot(version.version).into();
             self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await?;
         }
         Ok(true)
@@ -236,9 +206,9 @@ impl CataloguePublisher {
             let mut newest = self.newest_of(series, name);
             let next_times = versions.iter().skip(1).map(|next| next.time_milliseconds).chain([now]);
             for (version, next_time) in versions.iter().zip(next_times) {
-                let is_later = newest.as_ref().is_none_or(|of| of.lineage.snapshot_of < Some(version.version));
+                let is_later = newest.as_ref().is_none_or(|of| of.is_ordinary() || of.shown_number() < version.version);
                 let newest_time = newest.as_ref().map(|newest| newest.time_milliseconds);
-                if is_later && series.is_due(version.time_milliseconds, next_time, newest_time) {
+                if is_later && is_due(series, version.time_milliseconds, next_time, newest_time) {
                     newest = self.take_snapshot(series, name, version).await?;
                 }
             }
@@ -300,7 +270,7 @@ mod tests {
     fn snapshot_days(versions: &[u64]) -> Vec<u64> {
         let (time, mut days) = (|day: u64| day * 86_400_000 + 43_200_000, Vec::new());
         for pair in versions.windows(2) {
-            if SnapshotSeries::Days.is_due(time(pair[0]), time(pair[1]), days.last().copied().map(time)) {
+            if is_due(SnapshotSeries::Days, time(pair[0]), time(pair[1]), days.last().copied().map(time)) {
                 days.push(pair[0]);
             }
         }

@@ -4,21 +4,16 @@
 //! its trash period.
 
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{EntryKey, Lineage, Publication, VersionParent};
+use p2p_protocol::catalogue::{EntryKey, Publication, Role, RoleMark, SnapshotSeries, VersionParent};
 
-use super::{Catalogue, CataloguePublisher, PublicationDraft, PublishError, now_milliseconds, snapshots::hidden_name};
-
-/// Returns the name of the entry whose versions are the trash trees of `name`.
-pub fn trash_tree_name(name: &str) -> String {
-    hidden_name(name, "trash")
-}
+use super::{Catalogue, CataloguePublisher, PublicationDraft, PublishError, now_milliseconds};
 
 /// Returns the current trash trees among `versions`, which are ordered newest first: the newest tree for each
 /// publisher, key and tree number.
 pub(super) fn newest_trees<'a>(versions: impl Iterator<Item = &'a Publication>) -> Vec<Publication> {
-    let slot = |tree: &Publication| (tree.publisher, tree.wrapped_key, tree.lineage.snapshot_of);
+    let slot = |tree: &Publication| (tree.publisher, tree.wrapped_key, tree.role());
     let mut trees: Vec<Publication> = Vec::new();
-    for tree in versions.filter(|tree| tree.is_content() && tree.lineage.snapshot_of.is_some()) {
+    for tree in versions.filter(|tree| tree.is_trash_tree()) {
         // A crash can leave an outdated tree next to its replacement, so only the newest is taken.
         if trees.iter().all(|newer| slot(newer) != slot(tree)) {
             trees.push(tree.clone());
@@ -30,13 +25,13 @@ pub(super) fn newest_trees<'a>(versions: impl Iterator<Item = &'a Publication>) 
 impl Catalogue {
     /// Returns the trash trees of a name from all publishers.
     pub fn trash_trees(&self, name: &str) -> Vec<Publication> {
-        newest_trees(self.named(&trash_tree_name(name)).versions())
+        newest_trees(self.named(&SnapshotSeries::Trash.name(name)).versions())
     }
 
     /// Returns whether this node created the tree itself, as opposed to having [adopted](super::adoption) or received
     /// it.
     pub fn is_own_trash_tree(&self, tree: &Publication) -> bool {
-        tree.publisher == self.ledger.local() && tree.lineage.snapshot_of == Some(0)
+        tree.publisher == self.ledger.local() && tree.role() == Role::TrashTree { number: 0 }
     }
 }
 
@@ -48,9 +43,9 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn set_trash_trees(&self, name: &str, trees: Vec<PublicationDraft>) -> Result<(), PublishError> {
         let local = self.ledger.local();
-        let name = trash_tree_name(name);
+        let name = SnapshotSeries::Trash.name(name);
         if let Some(newest) = self.current(&local, &EntryKey::named(&local, &name)).filter(|newest| !newest.removed) {
-            if newest.lineage.snapshot_of.is_none() {
+            if newest.is_ordinary() {
                 return Err(PublishError::invalid(&newest, "a stored folder has that name".to_owned()));
             }
             if trees.is_empty() {
@@ -61,9 +56,7 @@ impl CataloguePublisher {
         for (number, tree) in (1..).zip(trees) {
             let keep = if number == count { count } else { 0 };
             let draft = PublicationDraft { name: Some(name.clone()), keep, parent: VersionParent::Unknown, ..tree };
-            // Marking the tree as a snapshot hides it from listings. It is a snapshot of version 0, which never exists.
-            let lineage = Lineage { snapshot_of: Some(0), ..Lineage::default() };
-            self.publish_marked(draft, lineage, now_milliseconds()).await?;
+            self.publish_marked(draft, RoleMark::trash_tree(0).into(), now_milliseconds()).await?;
         }
         Ok(())
     }

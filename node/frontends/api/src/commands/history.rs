@@ -80,7 +80,7 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         device: None,
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),
-        snapshot: version.lineage.snapshot_of.is_some(),
+        snapshot: version.is_snapshot(),
         current: false,
         changes: None,
         path: None,

@@ -14,7 +14,7 @@ use futures::{
     future::{BoxFuture, try_join_all},
     stream,
 };
-use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::trash_tree_name};
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_util::lock;
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
@@ -59,7 +59,7 @@ pub(super) struct TaintedVersion {
 
 impl TaintedVersion {
     pub(super) fn is_trash(&self) -> bool {
-        self.kept.name == Some(trash_tree_name(&self.name))
+        self.kept.is_trash_tree()
     }
 }
 
@@ -116,7 +116,7 @@ impl PathFinder {
     pub(super) async fn search_one(&self, features: &Features, version: CoveredVersion) -> Result<TaintedVersion> {
         let CoveredVersion { name, kept, last, is_mixed } = version;
         let mut tainted = TaintedVersion { name, kept, entries: Vec::new() };
-        let number = tainted.kept.lineage.snapshot_of.unwrap_or(tainted.kept.version);
+        let number = tainted.kept.shown_number();
         if !tainted.is_trash() && number > last {
             return Ok(tainted);
         }

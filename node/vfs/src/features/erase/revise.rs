@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use p2p_node_cluster::names::catalogue::trash_tree_name;
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{Lineage, Publication, Timeline, WriterKind},
@@ -82,7 +81,7 @@ impl Erasing<'_> {
             for version in batch {
                 let is_revived = version.entries.iter().any(|entry| revived.contains(&entry.link.cid));
                 let old = &version.kept;
-                let line = shared.timeline_of(old).filter(|line| old.lineage.snapshot_of.is_none() && line.is_active());
+                let line = shared.timeline_of(old).filter(|line| old.is_ordinary() && line.is_active());
                 let may_revise = match line {
                     Some(line) => !publisher.is_settling(old) && self.can_revise(line, old, is_revived).await?,
                     None => true,
@@ -148,8 +147,7 @@ impl Erasing<'_> {
     ) -> Result<bool> {
         let catalogue = &self.deps.catalogue;
         let name = line.current().name.as_deref().unwrap_or_default();
-        let (trash, mut uncopied): (Vec<_>, Vec<_>) =
-            droppable.iter().partition(|old| old.name == Some(trash_tree_name(name)));
+        let (trash, mut uncopied): (Vec<_>, Vec<_>) = droppable.iter().partition(|old| old.is_trash_tree());
         uncopied.retain(|old| !catalogue.has_copy_of(line, old));
         let newest_of = |machine: &PeerId| line.newest_by(machine).map(|newest| newest.version);
         if !uncopied.is_empty() && newest_of(&self.names().local()) <= newest_of(&machine) {

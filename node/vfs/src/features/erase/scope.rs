@@ -67,7 +67,7 @@ impl ErasureScope {
 
     /// Returns `kept`, a publication of `name`, if it may belong to a covered folder.
     pub(super) fn cover(&self, name: &str, kept: Publication) -> Option<CoveredVersion> {
-        let is_copy = kept.lineage.snapshot_of.is_some();
+        let is_copy = !kept.is_ordinary();
         let has_it = |folder: &CoveredFolder| is_copy || origins(&kept).any(|origin| folder.origins.contains(&origin));
         let is_mixed = |folder: &CoveredFolder| is_copy && folder.strangers.contains(&kept.publisher);
         let last_in = |folder: &CoveredFolder| folder.last_of(Some(&kept.publisher));

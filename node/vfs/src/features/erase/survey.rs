@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
-use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::trash_tree_name};
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::scanner::edited_files;
 use p2p_protocol::{
     Cid,
@@ -130,7 +130,7 @@ struct SearchedTree<'a> {
 
 impl SearchedTree<'_> {
     fn is_trash(&self) -> bool {
-        self.tree.head.name == Some(trash_tree_name(self.name))
+        self.tree.head.is_trash_tree()
     }
 
     /// Returns the topmost entries that differ in `newer`, or else the top directory. Versions share most entries, so
@@ -365,10 +365,7 @@ impl Erasing<'_> {
     ) -> Result<Vec<SearchedTree<'a>>> {
         let mut earlier = self.keepers_of(name);
         earlier.extend(self.history().held(Some(name))?.into_iter().map(|held| held.publication));
-        earlier.sort_by_key(|kept| {
-            let number = kept.lineage.snapshot_of.unwrap_or(kept.version);
-            (kept.name == Some(trash_tree_name(name)), Reverse(number))
-        });
+        earlier.sort_by_key(|kept| (kept.is_trash_tree(), Reverse(kept.shown_number())));
         let mut trees = Vec::new();
         for (at, kept) in std::iter::once(current).chain(earlier).enumerate() {
             let own = tainted.iter().filter(|version| version.kept.version_key() == kept.version_key());

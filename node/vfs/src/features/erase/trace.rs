@@ -191,7 +191,7 @@ impl Erasing<'_> {
         }
         let Some(newer) = newer else { return Ok(true) };
         let [new, old] = [newer, older].map(|view| &view.tree().head);
-        let has_gap = [new, old].iter().any(|version| version.lineage.snapshot_of.is_some());
+        let has_gap = [new, old].iter().any(|version| version.is_snapshot());
         if !has_gap && !new.continues(old) {
             return Ok(false);
         }

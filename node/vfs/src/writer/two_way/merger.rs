@@ -52,11 +52,13 @@ struct MergeDispatcher {
 }
 
 impl MergeDispatcher {
-    fn dispatch(&mut self, Publication { name, lineage, .. }: Publication) {
-        let Some(name) = name.filter(|name| lineage.has_state || self.known.contains(name)) else { return };
-        if lineage.snapshot_of.is_some() {
+    fn dispatch(&mut self, version: Publication) {
+        if !version.is_ordinary() {
             return;
         }
+        let Some(name) = version.name.filter(|name| version.lineage.has_state || self.known.contains(name)) else {
+            return;
+        };
         self.known.insert(name.clone());
         if lock(&self.merging).insert(name.clone(), true).is_none() {
             let plan = WorkerPlan {
