@@ -1,7 +1,7 @@
 //! Conventions of the source tree that the compiler cannot check. Cargo enforces the direction of imports.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -133,22 +133,29 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
     }
 }
 
-/// Returns the modules of its own crate that a file names, as paths of up to three components such as `copies/fetch`.
+/// Returns the modules and items of its own crate that a file names, as paths such as `copies/fetch/FetchJob`.
 fn imported_modules(file: &SourceFile, sources: &str) -> Vec<String> {
     let own = file.path.strip_prefix(sources).expect("a file of the crate").with_extension("");
-    let code = Vec::from_iter(file.shipped_code().map(|(_, code)| code)).join("\n").replace("::", " ");
-    let code = code.replace('{', " { ").replace('}', " } ").replace(',', " , ").replace(';', " ; ");
+    let code = Vec::from_iter(file.shipped_code().map(|(_, code)| code)).join("\n");
+    let code = code
+        .replace("self::", " own_module ")
+        .replace("::", " ")
+        .replace('{', " { ")
+        .replace('}', " } ")
+        .replace(',', " , ")
+        .replace(';', " ; ");
     let mut found = Vec::new();
     // The path that is being read, and the paths before each brace that is still open.
     let mut path: Option<PathBuf> = None;
     let mut prefixes = Vec::new();
     for word in code.split_whitespace() {
         match word {
+            "own_module" => path = Some(own.clone()),
             "crate" => path = Some(PathBuf::new()),
             "super" => path = path.as_ref().unwrap_or(&own).parent().map(Path::to_owned),
             "{" => prefixes.push(path.clone()),
             "," | "}" | ";" => {
-                found.extend(path.take().map(|path| PathBuf::from_iter(path.iter().take(3))));
+                found.extend(path.take());
                 match word {
                     "," => path = prefixes.last().cloned().flatten(),
                     "}" => drop(prefixes.pop()),
@@ -220,6 +227,85 @@ fn imports_in_the_backup_crate_run_one_way() {
     assert_none(&upward_imports("node/backup/src", &["service", "operations", "repository", "storage", "bridge"]));
     let kinds = matching_lines("node/backup/src", |code| code.contains("BackupTarget::"));
     assert_none(&Vec::from_iter(kinds.into_iter().filter(|line| !line.starts_with("node/backup/src/storage"))));
+}
+
+const FLOORS: [&str; 5] = ["features", "history", "writer", "names", "trees"];
+
+#[test]
+fn floors_of_the_file_system_call_only_downwards() {
+    const SOURCES: &str = "node/vfs/src";
+    let mut layers = [&["facade"][..], &FLOORS].concat();
+    assert_none(&upward_imports(SOURCES, &layers));
+    layers.reverse();
+    assert!(!upward_imports(SOURCES, &layers).is_empty(), "the check finds no imports at all");
+
+    let outside_floors = files(SOURCES, "rs").into_iter().map(|file| file.path).filter(|path| {
+        let top = path.strip_prefix(SOURCES).expect("a file of the crate").with_extension("");
+        let others = ["lib", "facade", "error", "records", "tests"];
+        !FLOORS.iter().chain(&others).any(|known| top.starts_with(known))
+    });
+    assert_none(&Vec::from_iter(outside_floors.map(|path| format!("{} is on no floor", path.display()))));
+
+    let names_facade = |code: &str| code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Fs");
+    let mut users = matching_lines(SOURCES, names_facade);
+    users.retain(|line| !["facade.rs", "lib.rs"].iter().any(|file| line.starts_with(&format!("{SOURCES}/{file}"))));
+    assert_none(&users);
+
+    let names_catalogue = |code: &str| code.to_lowercase().contains("catalogue") || code.contains("Publication");
+    let mut users = matching_lines(SOURCES, names_catalogue);
+    users.retain(|line| line.starts_with(&format!("{SOURCES}/trees")));
+    assert_none(&users);
+}
+
+/// Returns the largest group of files below `directory` of which each imports all others, directly or indirectly. A
+/// file may use its parent modules, which hold the types that their children share.
+fn largest_circle(sources: &str, directory: &str) -> BTreeSet<PathBuf> {
+    let module_of = |file: &SourceFile| file.path.strip_prefix(sources).expect("in the crate").with_extension("");
+    let mut files = files(sources, "rs");
+    files.retain(|file| module_of(file).starts_with(directory));
+    let modules = BTreeSet::from_iter(files.iter().map(module_of));
+    let imports = BTreeMap::from_iter(files.iter().map(|file| {
+        let paths = imported_modules(file, sources);
+        let imported = paths.iter().filter_map(|path| Path::new(path).ancestors().find_map(|above| modules.get(above)));
+        (module_of(file), Vec::from_iter(imported.filter(|other| !module_of(file).starts_with(other))))
+    }));
+    let reached = BTreeMap::from_iter(modules.iter().map(|start| {
+        let mut found = BTreeSet::from([start]);
+        let mut pending = vec![start];
+        while let Some(module) = pending.pop() {
+            pending.extend(imports[module].iter().copied().filter(|next| found.insert(*next)));
+        }
+        (start, found)
+    }));
+    let circles = reached.iter().map(|(module, others)| {
+        others.iter().filter(|other| reached[**other].contains(module)).map(|other| (*other).clone()).collect()
+    });
+    circles.max_by_key(BTreeSet::len).expect("the directory has files")
+}
+
+#[test]
+fn circles_of_files_do_not_grow() {
+    let bounds = [
+        ("node/backup/src", "", 2),
+        ("node/folder/src", "sync/two_way", 3),
+        ("node/vfs/src", "features", 3),
+        ("node/vfs/src", "history", 1),
+        // `volume.rs` holds the state of the journal, the commits, rebasing and two-way names, which all use a volume.
+        ("node/vfs/src", "writer", 14),
+        ("node/vfs/src", "names", 1),
+        ("node/vfs/src", "trees", 1),
+    ];
+    for (sources, directory, bound) in bounds {
+        let circle = largest_circle(sources, directory);
+        assert!(circle.len() <= bound, "these files of {sources} import each other: {circle:#?}");
+        assert_eq!(circle.len(), bound, "lower the bound of {sources}/{directory}");
+    }
+}
+
+#[test]
+fn only_the_codec_names_the_kinds_of_hidden_entry() {
+    let words = ["days", "months", "deleted", "trash", "forget", "copies", "renamed", "dropped", "erase", "erasure"];
+    assert_none(&matching_lines("node", |code| words.iter().any(|word| code.contains(&format!("@{word}-")))));
 }
 
 #[test]

@@ -12,6 +12,7 @@ pub(crate) mod local_files;
 pub(crate) mod moved;
 pub(crate) mod place;
 pub(crate) mod prune;
+pub(crate) mod prune_command;
 pub(crate) mod quota;
 pub(crate) mod repair;
 pub(crate) mod restore;

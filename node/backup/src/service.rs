@@ -38,7 +38,8 @@ use crate::{
         deps::BackupDeps,
         job::ConfiguredBackup,
         local_files::{ALL_BACKUPS, BackupLedger, BackupSettings, ONE_BACKUP, SETTINGS_FILE, STATE_FILE, record_error},
-        prune::{self, PruneMode, PruneOutcome},
+        prune::{PruneMode, PruneOutcome},
+        prune_command,
         restore::{self, context::BackupRestoreOptions, outcome::RestoredName},
         run::RunOutcome,
     },
@@ -198,7 +199,7 @@ impl BackupService {
     /// Frees the space of old snapshots, and of what is no longer stored.
     #[boxed]
     pub async fn prune(&self, name: &str, mode: PruneMode) -> Result<PruneOutcome> {
-        self.find(name)?.job(move |job| prune::prune(job, mode)).await
+        self.find(name)?.job(move |job| prune_command::prune(job, mode)).await
     }
 
     /// Stops writing a backup, and leaves its target unchanged. Returns the password if p2p-node generated it.

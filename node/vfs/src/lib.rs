@@ -72,14 +72,13 @@ pub use self::{
     trees::{CopyWait, Trees},
     writer::{
         Writer,
-        commit::{Receipt, VersionRemark},
         copy_count::CopyCount,
         journal::{UnpublishedWrites, protect_unpublished},
+        receipt::{Receipt, VersionRemark},
         save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
         side_effects::is_side_effect,
-        transaction::{
-            AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
-        },
+        transaction::{AddSource, ChunkStaging, Durability, If, StagedFile, Transaction},
+        tree_request::{KeyChoice, TreeParent, TreeRequest},
         two_way,
     },
 };

@@ -9,12 +9,15 @@ use std::{
 };
 
 use p2p_node_vfs::{BackupErasure, EntryMark, ErasedPaths, ErasureWait, SaltedHash};
-use rustic_core::{Id, TreeId, repofile::BlobType, repofile::Node};
-use serde::{Deserialize, Serialize};
+use rustic_core::{
+    Id, TreeId,
+    repofile::{BlobType, Node},
+};
 use serde_json::json;
 
 use super::{
     job::{BackupJob, ConfiguredBackup},
+    local_files::ErasureInBackup,
     prune::remove_without_trace,
     spares::SpareFiles,
 };
@@ -28,25 +31,8 @@ use crate::{
         snapshot::{STATE_DIRECTORY, SnapshotList, VersionSnapshot, tags_after_erasure},
         writer::{BlobSealer, PackWriter, PlainBlob},
     },
-    storage::files::{RepositoryPart, TargetQuota},
+    storage::files::RepositoryPart,
 };
-
-/// Allows for the drift between a friend's clock and this machine's while a deleted file is held.
-const CLOCK_MARGIN_SECONDS: u64 = 3600;
-
-/// What a backup has done for one erasure.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ErasureInBackup {
-    /// The last [pass](BackupErasure::pass) that was carried out.
-    pass: Option<u64>,
-    /// Whether snapshots were replaced, but their data is not deleted yet.
-    needs_repack: bool,
-    /// When data was last deleted, in Unix seconds, until a friend has been seen to have freed it.
-    deleted_at: Option<u64>,
-    /// Whether the target refused to delete the snapshots that have the path.
-    is_refused: bool,
-}
 
 impl ConfiguredBackup {
     fn progress_of(&self, erasure: &BackupErasure) -> ErasureInBackup {
@@ -88,18 +74,6 @@ pub(crate) fn erase_due(job: &BackupJob) -> Result<()> {
         job.fs().history().review_erasures();
     }
     Ok(())
-}
-
-/// Ends the wait of each erasure whose deletions are older than everything that the friend still holds. Time alone
-/// proves nothing: a friend frees nothing while its machine is off, or its alert about deletions is raised.
-pub(crate) fn note_freed(job: &BackupJob, quota: &TargetQuota) {
-    let is_freed = |deleted_at: &mut u64| *deleted_at + quota.held_seconds + CLOCK_MARGIN_SECONDS < job.began;
-    job.note_if_changed(|ledger| {
-        for progress in ledger.erasures.values_mut() {
-            progress.deleted_at.take_if(is_freed);
-        }
-    });
-    job.fs().history().review_erasures();
 }
 
 fn note(job: &BackupJob, erasure: &BackupErasure, progress: ErasureInBackup) {

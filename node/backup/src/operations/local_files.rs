@@ -147,7 +147,7 @@ pub(crate) struct BackupLedger {
     pub(crate) chosen_names: BTreeSet<String>,
     /// What has been done for each erasure, by its id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) erasures: BTreeMap<String, super::erase::ErasureInBackup>,
+    pub(crate) erasures: BTreeMap<String, ErasureInBackup>,
     /// Whether the target lacks snapshots that this machine has not removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_snapshots: bool,
@@ -244,6 +244,20 @@ impl BackupDeps {
         }
         Ok(())
     }
+}
+
+/// What a backup has done for one erasure.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ErasureInBackup {
+    /// The last [pass](p2p_node_vfs::BackupErasure::pass) that was carried out.
+    pub(super) pass: Option<u64>,
+    /// Whether snapshots were replaced, but their data is not deleted yet.
+    pub(super) needs_repack: bool,
+    /// When data was last deleted, in Unix seconds, until a friend has been seen to have freed it.
+    pub(super) deleted_at: Option<u64>,
+    /// Whether the target refused to delete the snapshots that have the path.
+    pub(super) is_refused: bool,
 }
 
 #[cfg(test)]

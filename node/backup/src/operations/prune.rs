@@ -11,13 +11,9 @@ use rustic_core::{
 use super::{
     check::check_listings,
     job::BackupJob,
-    moved::{may_have_moved_files, moved_folders},
     quota::{PruneAllowance, note_quota},
-    repair::drop_unmendable,
     retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
     spares::SpareFiles,
-    unreadable_locks::remove_unreadable_locks,
-    update::update,
 };
 use crate::{
     error::{BackupError, Result},
@@ -127,64 +123,12 @@ fn metadata_bytes(session: &RepositorySession, snapshots: &BTreeSet<Id>) -> Resu
     Ok(files.into_values().map(u64::from).sum())
 }
 
-/// Removes expired snapshots, the snapshots of removed folders, and the entries that a repair has reported as lost.
-pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
-    let pruned = try_prune(job, mode);
-    job.note_damage(&pruned);
-    match pruned {
-        Err(BackupError::Full { target, .. }) => Err(BackupError::FullForPrune(target)),
-        pruned => pruned,
-    }
-}
-
-fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
-    let mut lost = job.ledger().lost;
-    if mode == PruneMode::Remove && !lost.is_empty() {
-        let named = job.ledger().unmendable;
-        // Try one more repair first: unreadable files may be readable again, or a machine that holds the data may be
-        // back online.
-        job.note(|ledger| ledger.damage.get_or_insert_default().is_repair_due = true);
-        update(job)?;
-        let now = job.ledger();
-        if now.unmendable.is_subset(&named) && now.lost.iter().all(|what| lost.contains(what)) {
-            lost = now.lost;
-            drop_unmendable(job, &job.open()?)?;
-        }
-    }
-    let mut session = job.open()?;
-    session.check_deletions()?;
-    let mut moved = BTreeSet::new();
-    if mode == PruneMode::DryRun && !lost.is_empty() {
-        // `rustic_core` cannot plan a prune while a blob is missing, so the freed space is not estimated.
-        let (_, outcome) = doomed(job, &SnapshotList::read(&session)?, &moved)?;
-        return Ok(PruneOutcome { lost, ..outcome });
-    }
-    if mode == PruneMode::Remove {
-        remove_unreadable_locks(job, &session)?;
-        if may_have_moved_files(job, &session)? {
-            let is_full = match update(job) {
-                Err(BackupError::Full { .. }) => true,
-                updated => updated.map(|_| false)?,
-            };
-            session = job.open()?;
-            if is_full {
-                moved = moved_folders(job, &session)?;
-            }
-        }
-    }
-    match (SpareFiles { job, session: &session }).vanished()?.len() {
-        0 => {}
-        count => lost.push(format!("the snapshots that are missing from the target ({count})")),
-    }
-    let pruned = prune_in(job, &session, mode, &moved);
-    if mode == PruneMode::Remove {
-        session.try_to_keep_reserve();
-    }
-    Ok(PruneOutcome { lost, ..pruned? })
-}
-
 /// Returns the snapshots that a prune would remove, and a summary of the affected names. The `moved` folders are kept.
-fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -> Result<(BTreeSet<Id>, PruneOutcome)> {
+pub(super) fn doomed(
+    job: &BackupJob,
+    snapshots: &SnapshotList,
+    moved: &BTreeSet<String>,
+) -> Result<(BTreeSet<Id>, PruneOutcome)> {
     let selection = job.selection(snapshots)?;
     let lacking = job.ledger().lacking;
     // A removed folder may have been moved into the part that the last run could not read.
@@ -212,7 +156,7 @@ fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -
     Ok((doomed, outcome))
 }
 
-fn prune_in(
+pub(super) fn prune_in(
     job: &BackupJob,
     session: &RepositorySession,
     mode: PruneMode,

@@ -2,8 +2,11 @@
 
 use rustic_core::PrunePlan;
 
-use super::{erase::note_freed, job::BackupJob};
+use super::job::BackupJob;
 use crate::{error::Result, repository::connection::TargetConnection, storage::files::TargetQuota};
+
+/// Allows for the drift between a friend's clock and this machine's while a deleted file is held.
+const CLOCK_MARGIN_SECONDS: u64 = 3600;
 
 /// Automatic pruning keeps the held files within 1/`HELD_DIVISOR` of the stored bytes, because the keeper raises an
 /// alert at a third.
@@ -59,4 +62,16 @@ impl PruneAllowance {
         let sizes = plan.stats.size_sum();
         sizes.remove + sizes.repack + plan.stats.size_unref <= self.deleted
     }
+}
+
+/// Ends the wait of each erasure whose deletions are older than everything that the friend still holds. Time alone
+/// proves nothing: a friend frees nothing while its machine is off, or its alert about deletions is raised.
+fn note_freed(job: &BackupJob, quota: &TargetQuota) {
+    let is_freed = |deleted_at: &mut u64| *deleted_at + quota.held_seconds + CLOCK_MARGIN_SECONDS < job.began;
+    job.note_if_changed(|ledger| {
+        for progress in ledger.erasures.values_mut() {
+            progress.deleted_at.take_if(is_freed);
+        }
+    });
+    job.fs().history().review_erasures();
 }

@@ -21,7 +21,7 @@ use crate::{
     Result,
     error::FsError,
     trees::CopyWait,
-    writer::{commit::Receipt, transaction::ChunkStaging},
+    writer::{receipt::Receipt, transaction::ChunkStaging},
 };
 
 /// How many chunks are listed in one step.

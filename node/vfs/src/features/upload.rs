@@ -33,7 +33,7 @@ use crate::{
     error::FsError,
     names::{claim::Author, login::SpaceClaim},
     trees::{CopyWait, DraftNodes, TreePath, join_path},
-    writer::transaction::{TreeParent, TreeRequest},
+    writer::tree_request::{TreeParent, TreeRequest},
 };
 
 /// Where an upload goes.

@@ -15,7 +15,7 @@ use super::{
     rules::{batches::BatchName, forgetting::ForgetBounds},
     usage::ChunkTally,
 };
-use crate::{Result, error::FsError, trees::CopyWait, writer::commit::Receipt};
+use crate::{Result, error::FsError, trees::CopyWait, writer::receipt::Receipt};
 
 /// Whether `forget` changes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

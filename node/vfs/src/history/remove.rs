@@ -20,7 +20,7 @@ use crate::{
     names::opening::EditableTree,
     records::name_key,
     trees::{CopyWait, TreePath},
-    writer::commit::{Receipt, VersionRemark},
+    writer::receipt::{Receipt, VersionRemark},
 };
 
 /// What a reference given for removal resolves to.

@@ -12,7 +12,7 @@ use crate::{
     error::FsError,
     names::opening::EditableTree,
     trees::{CopyWait, confirm_root},
-    writer::commit::{Receipt, VersionRemark},
+    writer::receipt::{Receipt, VersionRemark},
 };
 
 impl History {

@@ -15,7 +15,7 @@ use crate::{
     names::{database::database_of_log, opening::EditableTree},
     trees::{TreePath, WhenTaken, join_path},
     writer::{
-        commit::Receipt,
+        receipt::Receipt,
         transaction::{Durability, Transaction},
     },
 };

@@ -4,7 +4,7 @@ use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 
-use super::{Writer, commit::Receipt, side_effects::has_only_side_effects};
+use super::{Writer, receipt::Receipt, side_effects::has_only_side_effects};
 use crate::{Result, names::claim::LOCK_CLAIM, trees::CopyWait};
 
 impl Writer {

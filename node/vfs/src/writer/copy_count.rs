@@ -9,7 +9,7 @@ use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::catalogue::{Publication, SharedName, Timeline};
 
-use super::{Writer, commit::Receipt};
+use super::{Writer, receipt::Receipt};
 use crate::{Result, error::FsError, trees::CopyWait};
 
 /// The number of copies configured for a name.

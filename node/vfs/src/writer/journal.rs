@@ -31,7 +31,7 @@ pub(crate) use self::{
 };
 use super::{
     Writer,
-    commit::Receipt,
+    receipt::Receipt,
     two_way::repositories_in,
     volume::{Volume, VolumeState},
 };

@@ -22,8 +22,9 @@ use p2p_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    commit::{CommitTarget, EditSource, NewVersion, Receipt, VersionChoices, VersionCommit},
+    commit::{CommitTarget, EditSource, NewVersion, VersionChoices, VersionCommit},
     hooks::RetentionRule,
+    receipt::Receipt,
     volume::{Publisher, Volume},
 };
 use crate::{

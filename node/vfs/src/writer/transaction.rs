@@ -22,16 +22,16 @@ use p2p_protocol::{
 use tokio::time::Instant;
 
 pub use self::{
-    begin::{KeyChoice, TreeParent, TreeRequest},
     chunks::ChunkStaging,
     stage::{AddSource, StagedFile},
 };
 use super::{
     Writer,
-    commit::{CommandOrigin, NewRoot, Receipt, WholeCommit, WholeTree},
+    commit::{CommandOrigin, NewRoot, WholeCommit, WholeTree},
     database_edits::keep_databases_whole,
     hooks::FinishedCommit,
     journal::{JournalWrite, WriteStep},
+    receipt::Receipt,
 };
 use crate::{
     Result,

@@ -18,9 +18,10 @@ use tokio::time::Instant;
 
 use super::{
     Writer,
-    commit::{QueuedEdits, Receipt},
+    commit::QueuedEdits,
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
+    receipt::Receipt,
     two_way::{MergedState, StateShelving, acknowledged},
 };
 use crate::{

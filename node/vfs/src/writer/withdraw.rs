@@ -3,7 +3,7 @@
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
 
-use super::{Writer, commit::Receipt};
+use super::{Writer, receipt::Receipt};
 use crate::{Result, error::FsError, names::opening::EditableTree, trees::CopyWait};
 
 impl Writer {

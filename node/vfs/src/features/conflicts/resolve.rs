@@ -24,7 +24,7 @@ use crate::{
     names::{opening::EditableTree, view::View},
     trees::{TreePath, composed_path, join_path},
     writer::{
-        commit::Receipt,
+        receipt::Receipt,
         transaction::{Durability, If, Transaction},
         two_way::TwoWayWishes,
     },

@@ -22,7 +22,10 @@ use crate::{
         view::{FsEntry, View},
     },
     trees::{CopyWait, WhenTaken},
-    writer::transaction::{Durability, If, TreeParent, TreeRequest},
+    writer::{
+        transaction::{Durability, If},
+        tree_request::{TreeParent, TreeRequest},
+    },
 };
 
 /// Returns a name's status from the catalogue alone. An encrypted name is reported as a directory, because only its

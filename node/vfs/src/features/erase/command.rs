@@ -24,7 +24,7 @@ use crate::{
     },
     names::anchor::origins,
     trees::{CopyWait, TreeEdit, TreePath, join_path},
-    writer::commit::{CommandOrigin, Receipt},
+    writer::{commit::CommandOrigin, receipt::Receipt},
 };
 
 /// A note is safe once a second machine has it. The erasure itself waits for the machines that are offline.

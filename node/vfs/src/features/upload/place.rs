@@ -19,8 +19,9 @@ use crate::{
     names::{claim::Author, database::database_of_log, opening::EditableTree, view::View},
     trees::{TreePath, WhenTaken, composed_path, join_path, numbered_name},
     writer::{
-        commit::Receipt,
-        transaction::{Durability, TreeParent, TreeRequest},
+        receipt::Receipt,
+        transaction::Durability,
+        tree_request::{TreeParent, TreeRequest},
         two_way::{DescribedLink, describe_root, is_same_content},
     },
 };

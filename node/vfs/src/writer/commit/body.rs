@@ -18,13 +18,13 @@ use p2p_protocol::{
     seal::{ContentKey, RootKey},
 };
 
-use super::{NewVersion, VersionRemark};
+use super::NewVersion;
 use crate::{
     Result,
     error::FsError,
     names::opening::EditableTree,
     trees::{CopyWait, DraftNodes, OpenTree, StoredTree, TreeRoots, submit_all},
-    writer::Writer,
+    writer::{Writer, receipt::VersionRemark},
 };
 
 /// Describes the version that a commit will create.

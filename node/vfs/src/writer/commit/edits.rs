@@ -13,7 +13,7 @@ use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms, WriterKind};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{CommitTarget, NewVersion, Receipt, VersionCommit, VersionRemark};
+use super::{CommitTarget, NewVersion, VersionCommit};
 use crate::{
     Result,
     error::FsError,
@@ -29,6 +29,7 @@ use crate::{
         Writer,
         database_edits::keep_databases_whole,
         hooks::ReplacedFiles,
+        receipt::{Receipt, VersionRemark},
         side_effects::has_only_side_effects,
         volume::{Publisher, Volume},
     },

@@ -17,7 +17,7 @@ use p2p_protocol::{
     seal::ContentKey,
 };
 
-use super::{CommitTarget, Receipt, VersionChoices, VersionCommit, VersionRemark};
+use super::{CommitTarget, VersionChoices, VersionCommit};
 use crate::{
     Result,
     error::FsError,
@@ -29,7 +29,8 @@ use crate::{
     trees::{CopyWait, StoredTree, TreeEdit, TreeRoots, confirm_root, recorded_modes},
     writer::{
         Writer,
-        transaction::{TreeParent, TreeRequest},
+        receipt::{Receipt, VersionRemark},
+        tree_request::{TreeParent, TreeRequest},
         two_way::is_two_way,
     },
 };

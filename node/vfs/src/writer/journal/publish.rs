@@ -18,8 +18,9 @@ use crate::{
     names::opening::EditableTree,
     trees::{CopyWait, TreeEdit, TreePath, composed_path},
     writer::{
-        commit::{EditSource, Receipt},
+        commit::EditSource,
         hooks::{DriveWrites, FinishedCommit},
+        receipt::Receipt,
         two_way::continue_repositories,
         volume::{Publisher, Volume, VolumeState},
     },

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState};
-use crate::writer::{Writer, commit::Receipt};
+use crate::writer::{Writer, receipt::Receipt};
 
 /// Keyed by the network tag and the entry's key. Unnamed content has a record only while it is pending.
 const RECORDS: RecordTable<Acknowledgement> = RecordTable::json(RecordKind::Acknowledged);

@@ -31,7 +31,7 @@ use p2p_protocol::{
 };
 use tokio::{io::AsyncRead, sync::watch};
 
-use super::{KeyChoice, Transaction, TransactionBase};
+use super::{Transaction, TransactionBase};
 use crate::{
     Result,
     error::FsError,
@@ -44,6 +44,7 @@ use crate::{
     writer::{
         Writer,
         commit::{NewRoot, WholeTree},
+        tree_request::KeyChoice,
         volume::Volume,
     },
 };

@@ -23,8 +23,9 @@ use crate::{
     names::opening::EditableTree,
     trees::{CopyWait, DraftNodes, TreeRoots},
     writer::{
-        commit::{BaseTrust, CommitTarget, Receipt, VersionChoices, VersionCommit},
+        commit::{BaseTrust, CommitTarget, VersionChoices, VersionCommit},
         hooks::{FinishedCommit, ReplacedFiles},
+        receipt::Receipt,
         volume::{Publisher, Volume},
     },
 };

@@ -27,8 +27,9 @@ use crate::{
     names::{database::database_of_log, opening::EditableTree, view::View},
     trees::{CopyWait, PathMoves, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
     writer::{
-        commit::{EditSource, Receipt, VersionRemark},
-        transaction::{TreeParent, TreeRequest},
+        commit::EditSource,
+        receipt::{Receipt, VersionRemark},
+        tree_request::{TreeParent, TreeRequest},
         volume::{Publisher, Volume},
     },
 };
