@@ -197,6 +197,7 @@ fn imports_in_the_cluster_crate_run_one_way() {
         "copies/replicate",
         "copies/holders",
         "copies/fetch",
+        "copies/attendance",
         "copies/locate",
         "copies/transfer",
         // The modules of `copies` that import no other.

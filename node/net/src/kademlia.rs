@@ -23,7 +23,7 @@ use libp2p::{
 };
 
 use super::{
-    AskedPeer,
+    LookupPeer,
     dht::{Dht, Kademlia},
     rate_limit::RateLimitedHandler,
 };
@@ -46,7 +46,7 @@ pub(super) struct KadBehaviour {
     #[deref_mut]
     inner: Kademlia,
     /// The peers that each traced lookup has asked so far.
-    traces: HashMap<QueryId, Vec<AskedPeer>>,
+    traces: HashMap<QueryId, Vec<LookupPeer>>,
 }
 
 impl KadBehaviour {
@@ -63,7 +63,7 @@ impl KadBehaviour {
     }
 
     /// Ends the trace of a lookup, and returns the peers that it has asked.
-    pub fn take_trace(&mut self, id: QueryId) -> Vec<AskedPeer> {
+    pub fn take_trace(&mut self, id: QueryId) -> Vec<LookupPeer> {
         self.traces.remove(&id).unwrap_or_default()
     }
 
@@ -74,7 +74,7 @@ impl KadBehaviour {
         if let Some(asked) = trace.iter_mut().find(|asked| asked.peer == peer) {
             asked.has_answered |= has_answered;
         } else if trace.len() < MAX_TRACED {
-            trace.push(AskedPeer { peer, has_answered });
+            trace.push(LookupPeer { peer, has_answered });
         }
     }
 }

@@ -198,14 +198,14 @@ pub const MAX_CLOSEST_PEERS: usize = 20;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TracedLookup {
     /// The peers that were sent a request, roughly in that order. Peers that could not be dialled are missing.
-    pub asked: Vec<AskedPeer>,
+    pub asked: Vec<LookupPeer>,
     /// The nearest of the peers that have answered, nearest first.
     pub closest: Vec<PeerId>,
 }
 
 /// A peer that a lookup has sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AskedPeer {
+pub struct LookupPeer {
     /// The peer.
     pub peer: PeerId,
     /// Whether it answered before the lookup ended.

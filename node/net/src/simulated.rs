@@ -359,7 +359,7 @@ impl SimulatedNetwork {
                 let lookup = self.look_up(local, &preimage);
                 spawn_while_alive(alive, async move {
                     let closest = lookup.await;
-                    let asked = closest.iter().map(|&peer| crate::AskedPeer { peer, has_answered: true }).collect();
+                    let asked = closest.iter().map(|&peer| crate::LookupPeer { peer, has_answered: true }).collect();
                     let _ = reply.send(Ok(crate::TracedLookup { asked, closest }));
                 });
             }

@@ -28,7 +28,6 @@ pub use self::{
     facade::{Fs, FsDeps},
     features::{
         Features,
-        conflicts::nextcloud::original_name,
         conflicts::{
             ConflictCopy, FileConflict,
             resolve::{CURRENT_SIDE, ConflictChoice, ResolvedConflict},
@@ -60,7 +59,8 @@ pub use self::{
         Names,
         anchor::PathAnchor,
         claim::{Author, StandInNames, SyncedSource},
-        database::{DatabaseLogs, database_of},
+        conflicted_copy::original_name,
+        database::DatabaseLogs,
         fate::{FolderFate, FolderTrace},
         folder_base,
         login::{LoginAccount, LoginMark, SpaceClaim},
@@ -69,7 +69,7 @@ pub use self::{
         reference::TypedReference,
         view::{FsEntry, OmittedEntries, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
     },
-    trees::{CopyWait, Trees},
+    trees::{CopyWait, Trees, paths::database_of},
     writer::{
         Writer,
         copy_count::CopyCount,

@@ -6,6 +6,7 @@
 
 pub(crate) mod anchor;
 pub(crate) mod claim;
+pub(crate) mod conflicted_copy;
 pub(crate) mod copies;
 pub(crate) mod database;
 pub(crate) mod fate;

@@ -14,8 +14,9 @@ mod losses;
 mod modes;
 mod moves;
 mod nodes;
-mod paths;
+pub(crate) mod paths;
 mod store;
+pub(crate) mod text_match;
 pub(crate) mod uses;
 
 use std::{path::PathBuf, sync::Arc};

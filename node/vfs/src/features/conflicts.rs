@@ -12,9 +12,8 @@ use p2p_protocol::{
     two_way::{Dot, StateLayout},
 };
 
-use self::nextcloud::contested_name;
 use super::Features;
-use crate::{Result, trees::TreePath, writer::two_way::TwoWayWishes};
+use crate::{Result, names::conflicted_copy::contested_name, trees::TreePath, writer::two_way::TwoWayWishes};
 
 /// A file that was changed on several machines.
 #[derive(Clone, Debug)]

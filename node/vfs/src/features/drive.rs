@@ -8,7 +8,7 @@ mod read;
 mod top;
 mod write;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use p2p_node_platform::FileTime;
 use p2p_node_util::recent::RecentValues;
@@ -27,9 +27,6 @@ use crate::{
     },
     trees::TreePath,
 };
-
-/// How long a call waits for updates from other machines before it continues as if offline.
-pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The POSIX-style view of a node's names. It holds no state other than caches.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::{collections::HashSet, future::ready};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_content::inspect::{DirectoryItem, NameFilter, ReadError, ResolvedNode};
-use p2p_node_util::{boxed, plain_text::without_accents};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use self::{index::NameIndex, walk::search_tree};
 use super::Features;
-use crate::Result;
+use crate::{Result, trees::text_match::fold};
 
 /// Memory limit of the directory index: about two million file names of typical length. Directories that do not fit are
 /// read again for each search.
@@ -135,29 +135,7 @@ fn shown_name(version: &Publication) -> &str {
     version.name.as_ref().unwrap_or(&version.label)
 }
 
-/// Maps texts that differ only in case, accents or Unicode form to the same text.
-pub fn fold(text: &str) -> String {
-    if text.is_ascii() {
-        return text.to_ascii_lowercase();
-    }
-    // The round trip through upper case equates ß with ss, and ς with σ.
-    let lower: String =
-        without_accents(text).to_lowercase().to_uppercase().chars().flat_map(char::to_lowercase).collect();
-    // Unicode does not count a stroke as an accent.
-    lower.replace('ø', "o").replace('ł', "l").replace('đ', "d")
-}
-
 /// Returns whether `name` contains each word of `text`, in any order. Both are [folded](fold).
 pub fn has_words(name: &str, text: &str) -> bool {
     text.split_whitespace().all(|word| name.contains(word))
-}
-
-/// Returns whether each word of `text` is in an entry's `name` or in the path of its `folder`, with at least one in the
-/// name. A matching folder is thus listed once, without all its contents. All three arguments must be [folded](fold).
-pub fn is_match(folder: &str, name: &str, text: &str) -> bool {
-    has_any_word(name, text) && text.split_whitespace().all(|word| name.contains(word) || folder.contains(word))
-}
-
-fn has_any_word(name: &str, text: &str) -> bool {
-    text.split_whitespace().any(|word| name.contains(word))
 }

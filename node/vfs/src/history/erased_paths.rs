@@ -11,7 +11,7 @@ use p2p_node_util::plain_text::composed;
 use p2p_protocol::{Cid, two_way::copy_name::name_without_conflict};
 use serde::{Deserialize, Serialize};
 
-use crate::{features::conflicts::nextcloud::original_name, trees::TreePath};
+use crate::{names::conflicted_copy::original_name, trees::TreePath};
 
 /// The salted hash of a path or of some content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]

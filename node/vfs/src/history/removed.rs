@@ -24,9 +24,11 @@ use super::{
 use crate::{
     Result,
     error::FsError,
-    features::search::{fold, is_match},
     names::view::{FsEntry, View},
-    trees::{TreeComparer, TreePath, join_path},
+    trees::{
+        TreeComparer, TreePath, join_path,
+        text_match::{fold, is_match},
+    },
 };
 
 /// A path that the current version lacks.

@@ -13,7 +13,10 @@ use p2p_node_util::boxed;
 use p2p_protocol::{catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
 
 use super::view::{FsEntry, View};
-use crate::{Result, trees::TreePath};
+use crate::{
+    Result,
+    trees::{TreePath, paths::database_of},
+};
 
 /// The log files of one database.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -28,13 +31,6 @@ impl DatabaseLogs {
     pub fn beside<'a>(&'a self, database: &'a [String]) -> impl Iterator<Item = (TreePath, ChildLink)> + 'a {
         self.0.iter().map(|(log, link)| (with_ending(database, log.ending()), *link))
     }
-}
-
-/// Returns the path of the database that a log or WAL index at `path` would belong to.
-pub fn database_of(path: &[String]) -> Option<TreePath> {
-    let (name, above) = path.split_last()?;
-    let database = scanner::database_of(name).filter(|database| !database.is_empty())?;
-    Some([above, &[database.to_owned()]].concat())
 }
 
 /// Like [`database_of`], but returns `None` for a WAL index, which holds no data.

@@ -7,8 +7,9 @@ use p2p_protocol::{
     rng::SeededRng,
 };
 
-use crate::features::search::{
-    INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree,
+use crate::{
+    features::search::{INDEX_BYTES, TreeMatches, has_words, index::NameIndex, walk::search_tree},
+    trees::text_match::{fold, is_match},
 };
 
 fn directory(source: &MemorySource, entries: Vec<(String, DagLink)>) -> DagLink {

@@ -19,7 +19,7 @@ use p2p_protocol::{
 
 use super::{
     LocatedEntry, MovedEntry, PathChange, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path,
-    numbered_name,
+    numbered_name, paths::database_of,
 };
 use crate::{Result, error::FsError};
 
@@ -473,7 +473,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     ) -> Result<TreePath> {
         let mut path = wanted.clone();
         // If a database got a numbered name, its log must follow, or it would end up beside a different database.
-        if let Some(database) = crate::names::database::database_of(&wanted).filter(|_| taken == WhenTaken::KeepBoth)
+        if let Some(database) = database_of(&wanted).filter(|_| taken == WhenTaken::KeepBoth)
             && let Some(numbered) = self.numbered.get(&database)
         {
             let last = wanted.len() - 1;

@@ -1,6 +1,6 @@
 //! Checks, compares and formats paths in a tree.
 
-use p2p_node_content::inspect::MAX_PATH_BYTES;
+use p2p_node_content::{inspect::MAX_PATH_BYTES, scanner};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{catalogue::MAX_NAME_BYTES, dag::check_new_name, two_way::copy_name::split_extension};
 
@@ -37,4 +37,11 @@ pub fn numbered_name(name: &str, number: u64) -> String {
     let stem = stem.strip_suffix(".tar").filter(|rest| !rest.is_empty()).unwrap_or(stem);
     let ending = format!(" ({number}){}", &name[stem.len()..]);
     format!("{}{ending}", &stem[..stem.floor_char_boundary(MAX_NAME_BYTES - ending.len())])
+}
+
+/// Returns the path of the database that a log or WAL index at `path` would belong to.
+pub fn database_of(path: &[String]) -> Option<TreePath> {
+    let (name, above) = path.split_last()?;
+    let database = scanner::database_of(name).filter(|database| !database.is_empty())?;
+    Some([above, &[database.to_owned()]].concat())
 }

@@ -8,13 +8,7 @@ mod body;
 mod edits;
 mod whole;
 
-use p2p_node_cluster::{
-    copies::replicate::ReplicationReport,
-    names::{
-        catalogue::{PublicationDraft, now_milliseconds},
-        catalogue_sync::Confirmation,
-    },
-};
+use p2p_node_cluster::names::catalogue::{PublicationDraft, now_milliseconds};
 use p2p_protocol::{
     PeerId,
     catalogue::{EntryKey, Lineage, MAX_VERSIONS, NamePolicy, Publication, SharedName, SoleWriter, VersionTerms},
@@ -27,17 +21,8 @@ pub(crate) use self::{
     edits::{CommandOrigin, EditSource, QueuedEdits},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use super::{
-    Writer,
-    hooks::{ComingCommit, FinishedCommit, PublishStep, ReplacedFiles, RetentionRule},
-    receipt::{Receipt, VersionRemark},
-    save_state::SaveState,
-};
-use crate::{
-    Result,
-    error::FsError,
-    trees::{CopyWait, Placed},
-};
+use super::{Writer, hooks::{ComingCommit, FinishedCommit, PublishStep, ReplacedFiles, RetentionRule}, receipt::Receipt};
+use crate::{Result, error::FsError, trees::CopyWait};
 
 /// A stored tree that is about to be published.
 pub(crate) struct NewVersion {

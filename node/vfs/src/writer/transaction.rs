@@ -3,7 +3,7 @@
 //! A transaction either edits paths of a head, or gives a name a whole tree. [`begin`] refuses anything that the commit
 //! would refuse, so that no content is read in vain. [`stage`] stores content with the name's key and number of copies.
 
-mod begin;
+pub(crate) mod begin;
 mod chunks;
 mod patch;
 mod stage;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use p2p_node_net::{AskedPeer, MAX_CLOSEST_PEERS, TracedLookup};
+use p2p_node_net::{LookupPeer, MAX_CLOSEST_PEERS, TracedLookup};
 use p2p_protocol::{Cid, Key, Multihash, PeerId};
 use tokio::time::timeout;
 
@@ -42,7 +42,7 @@ impl NodeStatus<'_> {
         closest.truncate(MAX_CLOSEST_PEERS);
         // Labels are read afterwards, because a peer that was not connected sends its label with this answer.
         let holdings = join_all(closest.iter().map(|peer| self.holds(*peer, chunk.hash))).await;
-        let queried = |AskedPeer { peer, has_answered }| QueriedPeer {
+        let queried = |LookupPeer { peer, has_answered }| QueriedPeer {
             peer_id: peer.to_string(),
             label: self.services.fs.names().label(&peer),
             answered: has_answered,

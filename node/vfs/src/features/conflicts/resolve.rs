@@ -16,12 +16,15 @@ use p2p_protocol::{
     },
 };
 
-use super::nextcloud::{ConflictedCopy, contested_name, original_name};
 use crate::{
     Result,
     error::FsError,
     features::Features,
-    names::{opening::EditableTree, view::View},
+    names::{
+        conflicted_copy::{ConflictedCopy, contested_name, original_name},
+        opening::EditableTree,
+        view::View,
+    },
     trees::{TreePath, composed_path, join_path},
     writer::{
         receipt::Receipt,

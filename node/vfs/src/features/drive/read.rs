@@ -11,7 +11,7 @@ use p2p_protocol::{
 };
 use tokio::time::{Instant, timeout};
 
-use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, tag_of};
+use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, tag_of};
 use crate::{
     Result,
     error::FsError,
@@ -20,6 +20,7 @@ use crate::{
         view::{FsEntry, View},
     },
     trees::{TreePath, join_path},
+    writer::transaction::begin::PEER_TIMEOUT,
 };
 
 /// Timeout for opening a name. Opening may wait for peers after a start, or to apply the journal to a new version.

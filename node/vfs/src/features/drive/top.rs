@@ -11,9 +11,7 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-use super::{
-    Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_space,
-};
+use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, read::kind_of, write::make_space};
 use crate::{
     Result,
     error::FsError,
@@ -23,7 +21,7 @@ use crate::{
     },
     trees::{CopyWait, WhenTaken},
     writer::{
-        transaction::{Durability, If},
+        transaction::{Durability, If, begin::PEER_TIMEOUT},
         tree_request::{TreeParent, TreeRequest},
     },
 };

@@ -17,9 +17,9 @@ use super::{Drive, DriveEntry, DriveKind, DrivePath, DriveStatus, FileDraft, Sav
 use crate::{
     Result,
     error::FsError,
-    features::conflicts::nextcloud::copy_name,
     names::{
         claim::Author,
+        conflicted_copy::copy_name,
         file::{FileStanding, FileToken},
         view::FsEntry,
     },

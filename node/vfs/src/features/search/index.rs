@@ -17,7 +17,7 @@ use p2p_protocol::{
     dag::{DagNode, DirectoryEntry, decode},
 };
 
-use super::fold;
+use crate::trees::text_match::fold;
 
 /// Size hint for a node: a directory of a hundred entries.
 const NODE_BYTES: u64 = 8 << 10;

@@ -12,10 +12,10 @@ use p2p_protocol::{
 };
 
 use super::{
-    TreeMatches, fold, has_any_word,
+    TreeMatches,
     index::{IndexedNode, NameIndex, entries_of, read_node},
-    is_match,
 };
+use crate::trees::text_match::{fold, has_any_word, is_match};
 
 /// Concurrent reads of directories, which hide the latency of a slow link.
 const CONCURRENT_READS: usize = 16;

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 
 use crate::{
-    features::conflicts::nextcloud::copy_name,
+    names::conflicted_copy::copy_name,
     trees::{TreeEdit, TreePath, WhenTaken},
 };
 

@@ -1,5 +1,7 @@
 //! Begins transactions by determining their parent version, encryption key and number of copies.
 
+use std::time::Duration;
+
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
@@ -12,13 +14,12 @@ use super::{Durability, Transaction, TransactionBase};
 use crate::{
     Result,
     error::FsError,
-    features::drive::PEER_TIMEOUT,
     names::{
         claim::Author,
-        folder_base::{self, FolderId},
+        folder_base,
         opening::{EditableTree, last_key},
     },
-    trees::{CopyWait, LocatedEntry, TreeEdit, TreeRoots},
+    trees::{LocatedEntry, TreeEdit, TreeRoots},
     writer::{
         Writer,
         commit::{NewRoot, WholeTree},
@@ -26,6 +27,9 @@ use crate::{
         tree_request::{KeyChoice, TreeParent, TreeRequest},
     },
 };
+
+/// How long a call waits for updates from other machines before it continues as if offline.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Writer {
     /// Begins a command's edits of `tree`. They apply to whichever head continues `tree` at the time of the commit.
