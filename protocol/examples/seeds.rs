@@ -45,7 +45,7 @@ fn main() -> io::Result<()> {
             "catalogue_sync" => catalogue_syncs(),
             "reconcile" => reconcile_sessions(),
             "audit" => audits(),
-            "archive" => archives(),
+            "car" => cars(),
             "two_way" => two_way_states(),
             "compression" => zstd_frames(),
             other => return Err(io::Error::other(format!("{other} has no seeds"))),
@@ -397,7 +397,7 @@ fn audits() -> Vec<Vec<u8>> {
 }
 
 /// Returns a CARv1, and the same archive wrapped in a CARv2.
-fn archives() -> Vec<Vec<u8>> {
+fn cars() -> Vec<Vec<u8>> {
     let chunks = ["one", "two"].map(|text| Chunk::new(Codec::Raw, text).expect("it is short"));
     let mut first = car::header(&chunks.each_ref().map(|chunk| *chunk.cid()));
     for chunk in &chunks {

@@ -49,7 +49,7 @@ pub const DECODERS: [FuzzDecoder; 13] = [
     ("catalogue_sync", catalogue_sync),
     ("reconcile", reconcile),
     ("audit", audit),
-    ("archive", archive),
+    ("car", car),
     ("two_way", two_way),
     ("compression", compression),
 ];
@@ -99,7 +99,7 @@ pub fn admission(bytes: &[u8]) {
 }
 
 /// Fuzzes the CAR reader. Reading at once and byte by byte must agree, and intact blocks must round-trip.
-pub fn archive(bytes: &[u8]) {
+pub fn car(bytes: &[u8]) {
     let read = |bytes: &[u8], piece: usize| {
         let (mut reader, mut parts) = (car::CarReader::default(), Vec::new());
         for piece in bytes.chunks(piece) {

@@ -263,7 +263,7 @@ impl ExportService {
     /// # Errors
     ///
     /// The content is encrypted, so its decrypted chunks would not match their CIDs.
-    pub fn archive(
+    pub fn car(
         &self,
         resolved: ResolvedNode,
         reference: &str,

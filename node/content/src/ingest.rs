@@ -76,7 +76,7 @@ pub use self::{
     database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_open_database},
     error::AddError,
     feed::{FedFile, FileFeed, MAX_INLINE_BYTES},
-    forwarded::{ForwardedTree, archive, forward_path},
+    forwarded::{ForwardedTree, forward_car, forward_path},
     inherited::{InheritedRules, NeededRules},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},

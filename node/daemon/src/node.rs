@@ -4,7 +4,6 @@
 //! runs the same code as a daemon. [`LocalNode`] adds the data directory, the identity and the swarm.
 
 mod change_log;
-mod journal;
 mod lock_out;
 mod membership;
 mod network_file;
@@ -479,14 +478,14 @@ impl LocalNode {
         }
         let wrong_clock =
             clock_check::start(network.clone(), &name, membership.is_private(), &services.top_tasks).await?;
-        let sources = journal::JournalDeps {
+        let sources = change_log::sampler::SamplerDeps {
             network: network.clone(),
             keyring: keyring.clone(),
             locate: services.locate.clone(),
             repair: services.repair.clone(),
             store: services.store.clone(),
         };
-        services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
+        services.top_tasks.spawn("journal", |work| change_log::sampler::run(sources, log, work));
         services.top_tasks.spawn("remembering peers", |work| {
             peer_cache::run(network.clone(), store, locate.clone(), catalogue.member_list().clone(), name, known, work)
         });
@@ -544,9 +543,11 @@ impl LocalNode {
         drop(node.tasks().serve("grants", shares::reviews::run(node.downgrade())));
         shares::revocations::start(&node);
         crate::erase::start(&node);
-        let erasing =
-            futures::future::join(crate::erasure::run(node.downgrade()), crate::erasure::announce(node.downgrade()));
-        drop(node.tasks().serve("erasure", erasing));
+        let overwriting = futures::future::join(
+            crate::overwrite::run(node.downgrade()),
+            crate::overwrite::announce(node.downgrade()),
+        );
+        drop(node.tasks().serve("erasure", overwriting));
         Ok(node)
     }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use p2p_protocol::{Chunk, ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
-use crate::erase::is_erased;
+use crate::overwrite::is_overwritten;
 
 /// Size of the header prefix common to all record kinds. It is enough to verify and skip any record.
 pub(super) const COMMON_BYTES: usize = 24;
@@ -130,9 +130,9 @@ impl RecordHeader {
         }
     }
 
-    /// Returns whether `body` is that of a value which was erased, because a later record has removed or replaced it.
-    pub(super) fn is_erased_value(self, body: &[u8]) -> bool {
-        matches!(self, Self::Value { key, value: 1.., .. } if is_erased(&body[key..]))
+    /// Returns whether `body` is that of a value which was overwritten, because a later record has removed or replaced it.
+    pub(super) fn is_overwritten_value(self, body: &[u8]) -> bool {
+        matches!(self, Self::Value { key, value: 1.., .. } if is_overwritten(&body[key..]))
     }
 
     /// Returns the unverified header length from the common prefix in `bytes`, or `None` if no header starts there.

@@ -84,7 +84,7 @@ pub(super) fn open_index(
             match open_existing(&*disk, paths, shutdown.as_ref()).and_then(|table| replay_tail(table, log, shutdown)) {
                 Ok(recovered) => {
                     // An interrupted start may have left an old index behind.
-                    archive_old(&*disk, paths)?;
+                    move_old_aside(&*disk, paths)?;
                     return Ok(recovered);
                 }
                 Err(StoreError::Index(reason)) => reason,
@@ -108,7 +108,7 @@ fn rebuild(
             %reason, aside = %paths.aside.display(),
             "the index does not match the data files; moving it aside and rebuilding it"
         );
-        archive_old(disk, paths)?;
+        move_old_aside(disk, paths)?;
         rename(disk, &paths.index, &paths.old)?;
     } else if log.all().iter().any(|(_, _, length)| *length > SEGMENT_HEADER_BYTES) {
         tracing::warn!(index = %paths.index.display(), "the index is missing; rebuilding it from the data files");
@@ -123,7 +123,7 @@ fn rebuild(
             other => other?,
         }
         // The rescued records are in the log now.
-        archive_old(disk, paths)?;
+        move_old_aside(disk, paths)?;
     }
     // The index is already synced. It is closed before the rename, because sled opens files by path. Reopening syncs
     // the rename before any acknowledgement, so the old index is never used again.
@@ -133,7 +133,7 @@ fn rebuild(
 }
 
 /// Moves the old index aside for inspection.
-fn archive_old(disk: &dyn Disk, paths: &IndexPaths) -> Result<(), StoreError> {
+fn move_old_aside(disk: &dyn Disk, paths: &IndexPaths) -> Result<(), StoreError> {
     if disk.exists(&paths.old) {
         remove(disk, &paths.aside)?;
         rename(disk, &paths.old, &paths.aside)?;
@@ -267,7 +267,7 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
         let recorded = match lost.read_header(location) {
             Some(header @ RecordHeader::Value { .. }) => {
                 let body = lost.read_bytes(location, header.header_bytes(), header.body_bytes());
-                body.is_some_and(|body| header.is_erased_value(&body) || header.value_record(body).is_some())
+                body.is_some_and(|body| header.is_overwritten_value(&body) || header.value_record(body).is_some())
             }
             _ => false,
         };

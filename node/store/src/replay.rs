@@ -9,9 +9,9 @@ use super::{
     StoreError,
     change_set::{IndexChangeSet, RecordRef},
     disk::DiskFile,
-    erase::is_erased,
     index::table::{IndexTable, LogPosition},
     log::{RecordLog as _, SegmentLog, io_error},
+    overwrite::is_overwritten,
     record::{LogRecord, RecordHeader, SegmentSalt},
     salvage::SalvagedFile,
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
@@ -133,8 +133,8 @@ impl SegmentReplay<'_> {
                 if self.verify {
                     let payload = Bytes::from(body()?);
                     if Chunk::unpack(entry, payload.clone()).is_err() {
-                        // An erased payload is not damage: a later record removed or moved the chunk.
-                        return Ok(is_erased(&payload));
+                        // An overwritten payload is not damage: a later record removed or moved the chunk.
+                        return Ok(is_overwritten(&payload));
                     }
                 }
                 changes.put_chunk(entry.key(), entry, payload_bytes, RecordRef::Log(location))?;
@@ -144,10 +144,10 @@ impl SegmentReplay<'_> {
             RecordHeader::Unknown { .. } => {}
             RecordHeader::Value { .. } | RecordHeader::Unset { .. } => {
                 let body = body()?;
-                let is_erased = head.is_erased_value(&body);
+                let is_overwritten = head.is_overwritten_value(&body);
                 match head.value_record(body) {
                     Some(record) => changes.add(&record, RecordRef::Log(location))?,
-                    None => return Ok(is_erased),
+                    None => return Ok(is_overwritten),
                 }
             }
         }

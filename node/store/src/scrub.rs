@@ -4,7 +4,7 @@
 //! A chunk that compaction moves before the pass reaches it is verified by the compaction, and may be read twice.
 //! Locations only increase, so no chunk can move behind the cursor.
 //!
-//! The pass also overwrites removed chunks (`erase.rs`), and compresses the chunks that an earlier format stored
+//! The pass also overwrites removed chunks (`overwrite.rs`), and compresses the chunks that an earlier format stored
 //! uncompressed.
 
 use std::{ops::Range, path::Path, sync::Arc};
@@ -16,9 +16,9 @@ use tokio::task;
 use super::{
     RecordKind, Store, StoreError, WriterAccess,
     disk::Disk,
-    erase::{Eraser, is_erased},
     index::paged,
     log::io_error,
+    overwrite::{Overwriter, is_overwritten},
     record::{HEADER_BYTES, LogRecord, RecordHeader},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentItem, SegmentReader},
     shared::{StoreState, StoreVolume},
@@ -68,7 +68,7 @@ pub struct ScrubStep {
     /// Damaged chunks, which have been quarantined, logged and removed.
     pub damaged: Vec<ChunkRef>,
     /// Payload bytes of removed chunks that were overwritten.
-    pub erased: u64,
+    pub overwritten: u64,
 }
 
 /// The findings of a scrub step, before the chunks that failed verification are rechecked.
@@ -87,14 +87,14 @@ impl Store {
         Ok(self.with_index(|table| table.damaged(&Key::from(hash)))?.is_some())
     }
 
-    /// Verifies chunks and erases removed ones from `position` on; `None` starts a new pass. Covers about `bytes` of
+    /// Verifies chunks and overwrites removed ones from `position` on; `None` starts a new pass. Covers about `bytes` of
     /// payload, and at least one chunk. The caller sets the pace. Does nothing for an in-memory store.
     pub async fn scrub_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
         self.step(position, bytes, ScrubScope::All).await
     }
 
-    /// Like [`scrub_step`](Self::scrub_step), but only erases removed chunks, and does not read the others.
-    pub async fn erase_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
+    /// Like [`scrub_step`](Self::scrub_step), but only overwrites removed chunks, and does not read the others.
+    pub async fn overwrite_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
         self.step(position, bytes, ScrubScope::Removed).await
     }
 
@@ -221,9 +221,9 @@ impl ScrubReader<'_> {
         };
         let end = if header.end == 0 { length } else { length.min(header.end) };
         let mut walk = SegmentReader::new(&*file, header.salt, from.offset, end);
-        let mut eraser = Eraser::new(disk, &path);
-        let next = self.scrub_records(&mut walk, number, &path, &mut eraser);
-        eraser.finish();
+        let mut overwriter = Overwriter::new(disk, &path);
+        let next = self.scrub_records(&mut walk, number, &path, &mut overwriter);
+        overwriter.finish();
         next
     }
 
@@ -233,17 +233,17 @@ impl ScrubReader<'_> {
         walk: &mut SegmentReader<'_>,
         number: u32,
         path: &Path,
-        eraser: &mut Eraser<'_>,
+        overwriter: &mut Overwriter<'_>,
     ) -> Result<Option<u64>, StoreError> {
         for _ in 0..STEP_RECORDS {
             match walk.next_item().map_err(|error| io_error("reading", path, error))? {
                 SegmentItem::Record { offset, header: RecordHeader::Chunk(entry, payload_bytes) } => {
                     // The length was bounded when the header was decoded.
                     self.payload.resize(payload_bytes as usize, 0);
-                    self.scrub_chunk(walk, LogLocation { segment: number, offset }, entry, eraser)?;
+                    self.scrub_chunk(walk, LogLocation { segment: number, offset }, entry, overwriter)?;
                 }
                 SegmentItem::Record { offset, header: header @ RecordHeader::Value { key, .. } } => {
-                    self.erase_dead_value(walk, LogLocation { segment: number, offset }, header, key, eraser)?;
+                    self.overwrite_dead_value(walk, LogLocation { segment: number, offset }, header, key, overwriter)?;
                 }
                 SegmentItem::Record { .. } => {}
                 SegmentItem::Damage { offset, length } => self.suspect_range(number, offset..offset + length)?,
@@ -260,13 +260,13 @@ impl ScrubReader<'_> {
         Ok(Some(walk.offset()))
     }
 
-    /// Verifies a chunk if the index points to `location`, and erases it otherwise.
+    /// Verifies a chunk if the index points to `location`, and overwrites it otherwise.
     fn scrub_chunk(
         &mut self,
         walk: &SegmentReader<'_>,
         location: LogLocation,
         entry: ChunkRef,
-        eraser: &mut Eraser<'_>,
+        overwriter: &mut Overwriter<'_>,
     ) -> Result<(), StoreError> {
         let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
         let indexed = indexed.filter(|indexed| indexed.location == location);
@@ -278,8 +278,8 @@ impl ScrubReader<'_> {
         let Some(indexed) = indexed else {
             self.dead_bytes += self.payload.len() as u64;
             // An unreadable payload is overwritten too, if possible.
-            if read.is_err() || !is_erased(&self.payload) {
-                self.found.pass.erased += eraser.erase(at, self.payload.len());
+            if read.is_err() || !is_overwritten(&self.payload) {
+                self.found.pass.overwritten += overwriter.overwrite(at, self.payload.len());
             }
             return Ok(());
         };
@@ -300,26 +300,26 @@ impl ScrubReader<'_> {
         Ok(())
     }
 
-    /// Erases the value at `location` if it may name a file, and the index no longer points to it.
-    fn erase_dead_value(
+    /// Overwrites the value at `location` if it may name a file, and the index no longer points to it.
+    fn overwrite_dead_value(
         &mut self,
         walk: &SegmentReader<'_>,
         location: LogLocation,
         header: RecordHeader,
         key_bytes: usize,
-        eraser: &mut Eraser<'_>,
+        overwriter: &mut Overwriter<'_>,
     ) -> Result<(), StoreError> {
         let at = location.offset + header.header_bytes();
         let Ok(body) = walk.read(at, header.body_bytes()) else { return Ok(()) };
         let (key, value) = body.split_at(key_bytes);
-        if !RecordKind::of(key).is_some_and(RecordKind::names_files) || is_erased(value) {
+        if !RecordKind::of(key).is_some_and(RecordKind::names_files) || is_overwritten(value) {
             return Ok(());
         }
         let indexed = self.shared.with_index(|table| table.value(key))?;
         let value_bytes = value.len();
         // A damaged key finds nothing in the index, but its record may be the live one.
         if indexed.is_none_or(|live| live.location != location) && header.value_record(body).is_some() {
-            eraser.erase(at + key_bytes as u64, value_bytes);
+            overwriter.overwrite(at + key_bytes as u64, value_bytes);
         }
         Ok(())
     }

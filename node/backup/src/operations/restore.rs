@@ -4,12 +4,12 @@
 mod choice;
 mod chunks;
 pub(crate) mod context;
-mod journal;
 mod keyless;
 pub(crate) mod outcome;
 mod publish;
 mod rebuild;
 mod repair;
+mod resume;
 mod tree;
 
 use std::collections::BTreeSet;

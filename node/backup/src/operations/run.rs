@@ -334,7 +334,7 @@ impl BackupRun<'_> {
         let whole = self.whole_tops(repository, &due.selected)?;
         let plan = PassPlan { path, parents, whole, undated, slice, done_before: due.done };
         let bytes_before = job.progress.borrow().bytes;
-        let (snapshot, mut findings) = pass::archive(job, session, repository, plan, content)?;
+        let (snapshot, mut findings) = pass::store_version(job, session, repository, plan, content)?;
         if !findings.kept.is_empty() {
             findings.has_metadata |=
                 last_complete_of(self.snapshots, &due.selected).is_some_and(|it| !it.tags.is_plain);

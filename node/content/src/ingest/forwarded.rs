@@ -75,7 +75,7 @@ pub fn forward_path(
 ///
 /// # Errors
 /// As [`forward_path`].
-pub fn archive(path: &Path, shown: &str, options: ReadOptions, mut send: impl FnMut(Bytes) -> bool) -> Result<()> {
+pub fn forward_car(path: &Path, shown: &str, options: ReadOptions, mut send: impl FnMut(Bytes) -> bool) -> Result<()> {
     // The content is read twice, because the root precedes the blocks.
     let root = hash_only(path, shown, options.clone(), None)?;
     let reader = TreeReader::open(path, shown, options, None)?;

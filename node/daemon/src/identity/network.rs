@@ -176,7 +176,7 @@ pub fn save_recovery(directory: &Path, code: &RecoveryCode) -> Result<()> {
 
 /// Renames the recovery file if it does not belong to `network`, as when a machine leaves the network that it created
 /// at its first start. The code is kept because other machines may still be in that network.
-pub fn archive_old_recovery(directory: &Path, network: &Membership) {
+pub fn keep_old_recovery(directory: &Path, network: &Membership) {
     let path = directory.join(RECOVERY_FILE);
     // The node does not need this file, so read and rename errors are ignored.
     let code =
@@ -232,12 +232,12 @@ mod tests {
         };
         let [(own, recovery), (other, _)] = [(); 2].map(|()| SavedNetwork::create("home").expect("a good name"));
         save_recovery(directory.path(), &recovery).expect("written");
-        archive_old_recovery(directory.path(), &own.admission.membership());
+        keep_old_recovery(directory.path(), &own.admission.membership());
         assert_eq!(names(), [RECOVERY_FILE]);
         let former = ["recovery-of-former-home-2.txt", "recovery-of-former-home.txt"];
         for left in [&former[1..], &former] {
             save_recovery(directory.path(), &recovery).expect("written");
-            archive_old_recovery(directory.path(), &other.admission.membership());
+            keep_old_recovery(directory.path(), &other.admission.membership());
             assert_eq!(names(), left);
         }
         let text = fs::read_to_string(directory.path().join(former[0])).expect("there");

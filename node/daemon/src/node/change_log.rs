@@ -5,6 +5,8 @@
 //! [`ALWAYS_REPORT_AFTER`], so a flapping link, a sleeping laptop or a disk that fills every evening cannot flood the
 //! log.
 
+pub(super) mod sampler;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
@@ -28,7 +30,7 @@ const MAX_MACHINES: usize = 1024;
 
 /// A snapshot of the node's state.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct JournalSnapshot {
+pub struct NodeSample {
     /// Connected members and their display names.
     pub connected: BTreeMap<PeerId, String>,
     /// Machines excluded from the network.
@@ -75,7 +77,7 @@ impl DiskFault {
 
 /// A message for the daemon's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JournalLine {
+pub struct LoggedChange {
     /// Whether the line needs the operator's attention.
     pub warning: bool,
     /// The message.
@@ -129,7 +131,7 @@ struct TrackedRepair {
     last_progress: Instant,
 }
 
-/// Turns snapshots into journal lines.
+/// Turns snapshots into log lines.
 #[derive(Debug)]
 pub struct ChangeLog {
     /// Time before an absence is reported; longer than a reboot.
@@ -139,7 +141,7 @@ pub struct ChangeLog {
     machines: BTreeMap<PeerId, TrackedMachine>,
     faults: BTreeMap<DiskFault, RecurringCondition>,
     repair: TrackedRepair,
-    state: JournalSnapshot,
+    state: NodeSample,
 }
 
 impl ChangeLog {
@@ -159,14 +161,14 @@ impl ChangeLog {
             machines: known.into_iter().take(MAX_MACHINES).map(|(peer, name)| (peer, away(name))).collect(),
             faults: BTreeMap::new(),
             repair: TrackedRepair { condition: RecurringCondition::default(), bytes_before: 0, last_progress: now },
-            state: JournalSnapshot { key_version, ..JournalSnapshot::default() },
+            state: NodeSample { key_version, ..NodeSample::default() },
         }
     }
 
     /// Records a snapshot and returns the lines to log.
-    pub fn observe(&mut self, now: Instant, state: JournalSnapshot) -> Vec<JournalLine> {
+    pub fn observe(&mut self, now: Instant, state: NodeSample) -> Vec<LoggedChange> {
         let mut lines = Vec::new();
-        let mut emit = |warning: bool, text: String| lines.push(JournalLine { warning, text });
+        let mut emit = |warning: bool, text: String| lines.push(LoggedChange { warning, text });
         if state.key_version > self.state.key_version {
             let out = state.excluded.difference(&self.state.excluded).map(|peer| self.name(peer)).collect();
             let out = join_names(out).map_or_else(String::new, |(names, verb)| format!(" {names} {verb} locked out."));
@@ -186,7 +188,7 @@ impl ChangeLog {
     }
 
     /// Reports machines that are new or back online.
-    fn report_arrivals(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
+    fn report_arrivals(&mut self, now: Instant, state: &NodeSample, emit: &mut impl FnMut(bool, String)) {
         let (mut new, mut back) = (Vec::new(), Vec::new());
         for (peer, name) in &state.connected {
             if let Some(machine) = self.machines.get_mut(peer) {
@@ -207,7 +209,7 @@ impl ChangeLog {
     }
 
     /// Reports machines that are offline.
-    fn report_absences(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
+    fn report_absences(&mut self, now: Instant, state: &NodeSample, emit: &mut impl FnMut(bool, String)) {
         let away = self.machines.iter_mut().filter(|(peer, _)| !state.connected.contains_key(peer));
         let away =
             away.filter_map(|(_, machine)| machine.absence.mark_active(now, self.delay).then(|| machine.name.clone()));
@@ -219,7 +221,7 @@ impl ChangeLog {
         }
     }
 
-    fn report_faults(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
+    fn report_faults(&mut self, now: Instant, state: &NodeSample, emit: &mut impl FnMut(bool, String)) {
         for (fault, text) in &state.faults {
             if self.faults.entry(*fault).or_default().mark_active(now, fault.delay()) {
                 emit(true, text.clone());
@@ -232,7 +234,7 @@ impl ChangeLog {
         }
     }
 
-    fn report_repair(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
+    fn report_repair(&mut self, now: Instant, state: &NodeSample, emit: &mut impl FnMut(bool, String)) {
         let TrackedRepair { condition, bytes_before, last_progress } = &mut self.repair;
         let progressed = state.repaired_bytes > self.state.repaired_bytes;
         if progressed {
@@ -286,21 +288,21 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const DELAY: Duration = Duration::from_secs(900);
 
-    /// A node that knows three machines, and its journal output.
-    struct JournalFixture {
+    /// A node that knows three machines, and its log output.
+    struct ChangeLogFixture {
         log: ChangeLog,
         now: Instant,
-        state: JournalSnapshot,
+        state: NodeSample,
         lines: Vec<String>,
     }
 
-    impl JournalFixture {
+    impl ChangeLogFixture {
         fn new() -> Self {
             let names = ["nas", "server", "laptop"];
             let known: BTreeMap<PeerId, String> = (1..).map(peer).zip(names.map(str::to_owned)).collect();
             let now = Instant::now();
             let log = ChangeLog::new(now, DELAY, known.clone(), false, 1);
-            let state = JournalSnapshot { connected: known, key_version: 1, ..JournalSnapshot::default() };
+            let state = NodeSample { connected: known, key_version: 1, ..NodeSample::default() };
             Self { log, now, state, lines: Vec::new() }
         }
 
@@ -310,7 +312,7 @@ mod tests {
             while self.now < until {
                 self.now += (MINUTE / 2).min(until - self.now);
                 let lines = self.log.observe(self.now, self.state.clone());
-                let priority = |line: &JournalLine| if line.warning { "warning: " } else { "" };
+                let priority = |line: &LoggedChange| if line.warning { "warning: " } else { "" };
                 self.lines.extend(lines.iter().map(|line| format!("{}{}", priority(line), line.text)));
             }
             self
@@ -333,7 +335,7 @@ mod tests {
 
     #[test]
     fn reboots_and_flapping_links_are_not_reported() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture.advance(DAY);
         for _ in 0..500 {
             fixture.disconnect(1).advance(5 * MINUTE).connect(1, "nas").advance(MINUTE);
@@ -343,7 +345,7 @@ mod tests {
 
     #[test]
     fn absence_and_return_are_each_reported_once() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture
             .advance(HOUR)
             .disconnect(1)
@@ -366,7 +368,7 @@ mod tests {
     fn joining_node_does_not_report_existing_machines_as_new() {
         let (now, connected) = (Instant::now(), |seeds: std::ops::Range<u8>| {
             let connected = seeds.map(|seed| (peer(seed), format!("machine {seed}"))).collect();
-            JournalSnapshot { connected, ..JournalSnapshot::default() }
+            NodeSample { connected, ..NodeSample::default() }
         });
         let mut log = ChangeLog::new(now, DELAY, [], true, 0);
         assert_eq!(log.observe(now + MINUTE, connected(1..4)), []);
@@ -378,7 +380,7 @@ mod tests {
 
     #[test]
     fn repair_is_reported_with_cause_and_size() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture.advance(HOUR).disconnect(1).advance(20 * MINUTE).take_lines();
         for _ in 0..10 {
             fixture.state.repaired_bytes += 1 << 30;
@@ -406,7 +408,7 @@ mod tests {
 
     #[test]
     fn repair_that_ends_just_before_its_cause_is_known_is_reported() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture.advance(HOUR).disconnect(1).advance(DELAY - MINUTE / 2);
         fixture.state.repaired_bytes += 1 << 20;
         assert_eq!(fixture.advance(MINUTE / 2).take_lines(), [""; 0]);
@@ -416,7 +418,7 @@ mod tests {
 
     #[test]
     fn fault_logs_a_warning_and_its_recovery() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture.state.faults.insert(DiskFault::Full, "The disk is full.".to_owned());
         fixture.advance(HOUR).state.faults.clear();
         assert_eq!(
@@ -427,7 +429,7 @@ mod tests {
 
     #[test]
     fn rotation_names_the_excluded_machines() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         fixture.advance(HOUR).disconnect(3).state.excluded.insert(peer(3));
         fixture.state.key_version = 2;
         assert_eq!(fixture.advance(DAY).take_lines(), ["The network has a new key (version 2). laptop is locked out."]);
@@ -435,7 +437,7 @@ mod tests {
 
     #[test]
     fn a_month_with_a_laptop_that_sleeps_each_night_fits_a_screen() {
-        let mut fixture = JournalFixture::new();
+        let mut fixture = ChangeLogFixture::new();
         for night in 0..30 {
             fixture.advance(15 * HOUR).disconnect(3).advance(HOUR);
             fixture.state.repaired_bytes += 1 << 30;

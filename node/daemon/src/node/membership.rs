@@ -123,7 +123,7 @@ pub(super) fn resolve_network(
 ) -> Result<ResolvedNetwork> {
     let (saved, founded_now, is_first_start) = select_network(directory, store, requested)?;
     let membership = load_membership(directory, &saved.admission)?;
-    network::archive_old_recovery(directory, &membership);
+    network::keep_old_recovery(directory, &membership);
     Ok(ResolvedNetwork { saved, membership, founded_now, is_first_start })
 }
 

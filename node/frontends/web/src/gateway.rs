@@ -42,7 +42,7 @@ use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
 use self::negotiation::{GatewayFormat, GatewayQuery, is_unsupported};
-use super::archive;
+use super::tar_download;
 use crate::answer::{self, JsonAnswer, SentQuery};
 
 /// Cache policy of directory listings. They are not immutable, because their layout may change.
@@ -264,7 +264,7 @@ impl Gateway {
                 self.respond_with_range(part, bytes.len() as u64, read_range).await?
             }
             GatewayFormat::Car(archived) => {
-                let pieces = self.api.node.fs().archive(found, &request.reference, archived)?;
+                let pieces = self.api.node.fs().export_car(found, &request.reference, archived)?;
                 let mut response =
                     stream_response(&self.api, pieces.map_ok(ContentPiece).err_into().boxed(), false).await;
                 response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("none"));
@@ -272,7 +272,7 @@ impl Gateway {
             }
             GatewayFormat::Tar => {
                 let name = name.clone();
-                stream_response(&self.api, archive::tar(&self.api, found, request.reference, name), false).await
+                stream_response(&self.api, tar_download::tar(&self.api, found, request.reference, name), false).await
             }
         };
         if response.status().is_success() {

@@ -7,7 +7,6 @@
 //! for [`nextcloud`]'s apps share the same listener.
 
 mod answer;
-mod archive;
 mod backups;
 mod browse;
 mod cookie;
@@ -38,6 +37,7 @@ pub mod rights;
 mod session;
 mod settings;
 mod share;
+mod tar_download;
 #[cfg(test)]
 mod tests;
 mod thumbnails;

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_daemon::{erasure::THUMBNAILS, node::LocalNode};
+use p2p_node_daemon::{node::LocalNode, overwrite::THUMBNAILS};
 use p2p_protocol::{Chunk, Codec, seal::ContentKey};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;

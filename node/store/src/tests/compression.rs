@@ -1,4 +1,4 @@
-//! Tests of compressed records: accounting, damage, erasure, range reads, and the conversion of uncompressed records.
+//! Tests of compressed records: accounting, damage, overwriting, range reads, and the conversion of uncompressed records.
 
 use std::fs;
 
@@ -51,7 +51,7 @@ fn capacity_bounds_the_compressed_bytes_however_the_store_is_opened() {
 }
 
 #[test]
-fn every_reader_finds_a_damaged_frame_and_a_removed_one_is_erased() {
+fn every_reader_finds_a_damaged_frame_and_a_removed_one_is_overwritten() {
     run(async {
         let directory = directory();
         let store = open(directory.path());

@@ -354,7 +354,7 @@ fn run_workload(seed: u64, faults: bool) {
                 let reclaimed = reclaim(&store, &(Arc::new(disk.clone()) as Arc<dyn Disk>));
                 assert!(faults || reclaimed.is_ok(), "{reclaimed:?}");
             }
-            // A scrub pass erases removed chunks.
+            // A scrub pass overwrites removed chunks.
             12..14 => {
                 let mut position = None;
                 loop {

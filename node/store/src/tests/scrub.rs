@@ -196,7 +196,7 @@ fn has_bytes(disk: &TestDisk, chunk: &Chunk) -> bool {
     })
 }
 
-/// Checks that erasure survives a power cut, and that an index rebuild does not mistake erased records for damage.
+/// Checks that overwriting survives a power cut, and that an index rebuild does not mistake overwritten records for damage.
 #[test]
 fn a_pass_overwrites_what_was_removed_and_nothing_else() {
     for bytes in [1, 2500, 1 << 30] {
@@ -211,19 +211,19 @@ fn a_pass_overwrites_what_was_removed_and_nothing_else() {
         let late = chunk(8, 1500);
         put(&store, &[again.clone(), late.clone()]);
         assert!(has_bytes(&disk, gone) && has_bytes(&disk, last), "a removal alone leaves them");
-        let erased = |store: &Store| {
-            let (mut position, mut erased) = (None, 0);
+        let overwritten = |store: &Store| {
+            let (mut position, mut overwritten) = (None, 0);
             loop {
-                erased += step(store, &mut position, bytes).erased;
+                overwritten += step(store, &mut position, bytes).overwritten;
                 if position.is_none() {
-                    return erased;
+                    return overwritten;
                 }
             }
         };
-        assert_eq!(erased(&store), 3 * 1500, "includes the old copy of the re-added chunk");
-        assert_eq!(erased(&store), 0, "once");
+        assert_eq!(overwritten(&store), 3 * 1500, "includes the old copy of the re-added chunk");
+        assert_eq!(overwritten(&store), 0, "once");
         let cut = disk.state().power_cut(Survives::Nothing, &mut StdRng::seed_from_u64(1));
-        // The erasure survives a power cut and an index rebuild.
+        // The overwriting survives a power cut and an index rebuild.
         for lose in [false, true] {
             let disk = TestDisk::killed(&cut.state());
             if lose {
@@ -241,7 +241,7 @@ fn a_pass_overwrites_what_was_removed_and_nothing_else() {
 }
 
 #[test]
-fn failed_erasure_does_not_end_the_pass_and_is_retried() {
+fn failed_overwriting_does_not_end_the_pass_and_is_retried() {
     let disk = TestDisk::new();
     let store = reopen(&disk);
     let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();

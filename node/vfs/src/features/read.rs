@@ -117,13 +117,13 @@ impl Features {
     }
 
     /// Streams resolved content as a CAR. Fails if it is encrypted.
-    pub fn archive(
+    pub fn export_car(
         &self,
         found: ResolvedNode,
         reference: &str,
         options: CarOptions,
     ) -> Result<ByteStream, ExportError> {
-        self.deps.export.archive(found, reference, options)
+        self.deps.export.car(found, reference, options)
     }
 
     /// Returns the entries of a resolved directory, sorted by name. Fails if a part of it is unavailable.

@@ -21,7 +21,8 @@ use tokio::sync::Semaphore;
 
 use self::{index::NameIndex, walk::search_tree};
 use super::Features;
-use crate::{Result, trees::text_match::fold};
+use crate::Result;
+pub use crate::trees::text_match::{fold, is_match};
 
 /// Memory limit of the directory index: about two million file names of typical length. Directories that do not fit are
 /// read again for each search.

@@ -1,6 +1,5 @@
 //! Matches the words that a user searches for against the path of an entry.
 
-use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_util::plain_text::without_accents;
 
 /// Maps texts that differ only in case, accents or Unicode form to the same text.

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The approximate size of a batch of chunks. It is also the size from which a restored entry is recorded in the
-/// journal.
+/// resume file.
 pub(super) const BATCH_BYTES: u64 = 4 << 20;
 /// Maximum number of components in a stored path.
 pub(super) const MAX_DEPTH: usize = 2048;

@@ -12,8 +12,8 @@ use super::{
     choice::ChosenSnapshot,
     chunks::ChunkBatches,
     context::BackupRestore,
-    journal::RestoreJournal,
     outcome::{NameRestoral, RestoralKind},
+    resume::ResumeFile,
     tree::SnapshotReader,
 };
 use crate::{
@@ -38,11 +38,11 @@ impl BackupRestore<'_> {
             Some(only) => RepositoryPart::Snapshots.file_for(format!("{:?}{only:?}", snapshot.id).as_bytes()).id,
             None => snapshot.id,
         };
-        let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
+        let mut resume = ResumeFile::open(&self.deps.data_dir, id)?;
         let parent = match self.current_at(path)? {
             None => TreeParent::default(),
-            Some(existing) if journal.has_made(existing.root) => {
-                if journal.is_complete() && self.is_whole(&existing)? {
+            Some(existing) if resume.has_made(existing.root) => {
+                if resume.is_complete() && self.is_whole(&existing)? {
                     let is_complete = snapshot.tags.is_complete;
                     return Ok(NameRestoral { kind: RestoralKind::Found, is_complete, ..NameRestoral::of(&existing) });
                 }
@@ -69,7 +69,7 @@ impl BackupRestore<'_> {
             preserve: Some(!snapshot.tags.is_plain),
             ..TreeRequest::default()
         };
-        let key = journal.key();
+        let key = resume.key();
         let (mut transaction, staging) = self.ask(|fs| async move {
             let is_two_way = request.name.as_ref().is_some_and(|name| fs.writer().two_way_versions(name).is_some());
             let mut transaction = fs.writer().begin_tree(request, Author::Command).await?;
@@ -93,13 +93,13 @@ impl BackupRestore<'_> {
             _ => None,
         };
         let mut reader =
-            SnapshotReader::new(self, chosen, ChunkBatches::new(self.bridge, staging), &mut journal, chunker)?;
+            SnapshotReader::new(self, chosen, ChunkBatches::new(self.bridge, staging), &mut resume, chunker)?;
         if is_top_lost {
             reader.note_lacking("");
         }
         let read = reader.read(&top, earlier.and_then(|top| top.subtree), only)?;
         if only.is_some() && read.content.size == 0 {
-            journal.finish();
+            resume.finish();
             return Err(BackupError::NoSnapshot(" with these files".to_owned()));
         }
         let kind = match (top.is_dir(), top.is_file()) {
@@ -108,14 +108,14 @@ impl BackupRestore<'_> {
             _ => ContentKind::Symlink,
         };
         transaction.set_staged(read.content.cid, read.attributes.map(|link| link.cid), kind, label);
-        journal.note_root(read.content.cid, read.lacking.is_empty());
+        resume.note_root(read.content.cid, read.lacking.is_empty());
         let receipt = self.ask(|_| async move {
             read.staging.finish().await?;
             transaction.commit(Durability::Copies).await
         })?;
         // A two-way name builds its own directory nodes, so the published root may differ from the staged one.
-        journal.note_root(receipt.publication.root, read.lacking.is_empty());
-        journal.finish();
+        resume.note_root(receipt.publication.root, read.lacking.is_empty());
+        resume.finish();
         let lacking = [read.lacking, snapshot.lacking.clone()].concat();
         let is_complete = snapshot.tags.is_complete && lacking.is_empty();
         Ok(NameRestoral { is_complete, lacking, ..NameRestoral::of(&receipt.publication) })

@@ -20,7 +20,7 @@ use rustic_core::{Id, TreeId, repofile::Node};
 use super::{
     chunks::{AttributePart, BATCH_BYTES, ChunkBatches, MAX_DEPTH, internal},
     context::BackupRestore,
-    journal::{RestoreJournal, RestoredEntry},
+    resume::{RestoredEntry, ResumeFile},
 };
 use crate::{
     error::Result,
@@ -49,7 +49,7 @@ impl From<(Chunk, DagLink)> for PossibleRoot {
 
 pub(super) struct ChunkRebuilder<'a> {
     restore: &'a BackupRestore<'a>,
-    journal: &'a mut RestoreJournal,
+    resume: &'a mut ResumeFile,
     pub(super) batches: ChunkBatches,
     profile: DagProfile,
     /// The chunker that reproduced the most recent file with more than one leaf.
@@ -59,9 +59,9 @@ pub(super) struct ChunkRebuilder<'a> {
 }
 
 impl<'a> ChunkRebuilder<'a> {
-    pub(super) fn new(restore: &'a BackupRestore<'a>, journal: &'a mut RestoreJournal, batches: ChunkBatches) -> Self {
+    pub(super) fn new(restore: &'a BackupRestore<'a>, resume: &'a mut ResumeFile, batches: ChunkBatches) -> Self {
         let profile = batches.staging.profile();
-        Self { restore, journal, batches, profile, proven_cuts: None, last_blob: None }
+        Self { restore, resume, batches, profile, proven_cuts: None, last_blob: None }
     }
 
     /// Stores each of the lost `leaves` that the file `node` contains at the leaf's offset, and returns the rest. Reads
@@ -112,9 +112,9 @@ impl<'a> ChunkRebuilder<'a> {
     /// Rebuilds and stores all chunks below an entry. Returns its root, several candidates if the content stamp does
     /// not determine the root, or nothing if the entry cannot be rebuilt.
     pub(super) fn entry(&mut self, node: &Node, depth: usize) -> Result<Vec<PossibleRoot>> {
-        // Look the entry up in the journal first, since versions share most of their entries.
+        // Look the entry up in the resume file first, since versions share most of their entries.
         let key = serde_json::to_string(&node.meta).map_err(internal)?;
-        if let Some(RestoredEntry { content, .. }) = self.journal.find(&key)
+        if let Some(RestoredEntry { content, .. }) = self.resume.find(&key)
             && self.batches.adopt(content)?
         {
             return Ok(vec![PossibleRoot { link: content, chunks: Vec::new() }]);
@@ -132,7 +132,7 @@ impl<'a> ChunkRebuilder<'a> {
         if let [root] = &mut roots[..] {
             self.batches.add(root.chunks.drain(..))?;
             if node.is_dir() || self.batches.made - made_before >= BATCH_BYTES {
-                self.journal.note(&key, RestoredEntry { content: root.link, attributes: None });
+                self.resume.note(&key, RestoredEntry { content: root.link, attributes: None });
             }
         }
         Ok(roots)

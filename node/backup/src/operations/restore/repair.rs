@@ -6,7 +6,7 @@ use p2p_node_vfs::{EntryGap, VersionGaps, trees::TreePath};
 use p2p_protocol::catalogue::Publication;
 use rustic_core::{TreeId, repofile::Node};
 
-use super::{chunks::ChunkBatches, context::BackupRestore, journal::RestoreJournal, rebuild::ChunkRebuilder};
+use super::{chunks::ChunkBatches, context::BackupRestore, rebuild::ChunkRebuilder, resume::ResumeFile};
 use crate::{
     error::Result,
     repository::{
@@ -76,18 +76,18 @@ impl BackupRestore<'_> {
     /// snapshot.
     pub(super) fn repair(&self, current: &Publication, snapshots: &[VersionSnapshot]) -> Result<VersionRepairOutcome> {
         let id = RepositoryPart::Snapshots.file_for(&current.root.hash.digest).id;
-        let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
+        let mut resume = ResumeFile::open(&self.deps.data_dir, id)?;
         let mut has_repaired = false;
         // Repair earlier versions first: a version that is newer than the backup may share their directory chunks.
         for earlier in self.deps.fs.names().retained_with(current) {
             let has_snapshot = snapshots.iter().any(|it| it.tags.traits.describes(&earlier));
             if earlier != *current && has_snapshot && !self.is_whole(&earlier)? {
-                has_repaired |= self.repair_version(&earlier, snapshots, &mut journal)?.has_repaired;
+                has_repaired |= self.repair_version(&earlier, snapshots, &mut resume)?.has_repaired;
             }
         }
-        let mut outcome = self.repair_version(current, snapshots, &mut journal)?;
+        let mut outcome = self.repair_version(current, snapshots, &mut resume)?;
         outcome.has_repaired |= has_repaired;
-        journal.finish();
+        resume.finish();
         Ok(outcome)
     }
 
@@ -109,14 +109,14 @@ impl BackupRestore<'_> {
         &self,
         version: &Publication,
         snapshots: &[VersionSnapshot],
-        journal: &mut RestoreJournal,
+        resume: &mut ResumeFile,
     ) -> Result<VersionRepairOutcome> {
         let was_listed_whole = self.is_whole(version)?;
         let (gaps, batches) = self.find_gaps(version)?;
         if was_listed_whole && gaps.content.is_empty() && gaps.second.is_empty() {
             return batches.finish().map(|()| VersionRepairOutcome::default());
         }
-        let mut rebuilder = ChunkRebuilder::new(self, journal, batches);
+        let mut rebuilder = ChunkRebuilder::new(self, resume, batches);
         self.fill_all(version, gaps, snapshots, &mut rebuilder)?;
         rebuilder.batches.finish()?;
 

@@ -13,7 +13,7 @@ use super::{
     choice::ChosenSnapshot,
     chunks::{AttributePart, BATCH_BYTES, ChunkBatches, MAX_DEPTH, internal},
     context::BackupRestore,
-    journal::{RestoreJournal, RestoredEntry},
+    resume::{RestoredEntry, ResumeFile},
 };
 use crate::{
     error::{BackupError, Result},
@@ -50,7 +50,7 @@ pub(super) struct SnapshotReader<'a> {
     restore: &'a BackupRestore<'a>,
     chosen: &'a ChosenSnapshot<'a>,
     batches: ChunkBatches,
-    journal: &'a mut RestoreJournal,
+    resume: &'a mut ResumeFile,
     profile: DagProfile,
     chunker: Chunker,
     lacking: Vec<String>,
@@ -62,7 +62,7 @@ impl<'a> SnapshotReader<'a> {
         restore: &'a BackupRestore<'a>,
         chosen: &'a ChosenSnapshot<'a>,
         batches: ChunkBatches,
-        journal: &'a mut RestoreJournal,
+        resume: &'a mut ResumeFile,
         chunker: ChunkerKind,
     ) -> Result<Self> {
         Ok(Self {
@@ -70,7 +70,7 @@ impl<'a> SnapshotReader<'a> {
             chosen,
             profile: batches.staging.profile(),
             batches,
-            journal,
+            resume,
             chunker: Chunker::new(chunker).map_err(internal)?,
             lacking: Vec::new(),
             lacking_count: 0,
@@ -95,7 +95,7 @@ impl<'a> SnapshotReader<'a> {
         // The key includes the timestamps, because an earlier snapshot's entry may be standing in for one that the next
         // attempt can read.
         let key = format!("{}/{:?}/{:?}", place.path, node.meta.ctime, node.meta.mtime);
-        if let Some(stored) = self.journal.find(&key)
+        if let Some(stored) = self.resume.find(&key)
             && self.batches.adopt(stored.content)?
             && stored.attributes.map_or(Ok(true), |link| self.batches.adopt(link))?
         {
@@ -126,7 +126,7 @@ impl<'a> SnapshotReader<'a> {
         self.batches.add(made)?;
         let stored = RestoredEntry { content, attributes };
         if self.batches.made - made_before >= BATCH_BYTES && self.lacking_count == lacking_before {
-            self.journal.note(&key, stored);
+            self.resume.note(&key, stored);
         }
         Ok(Some(stored))
     }

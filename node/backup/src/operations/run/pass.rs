@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Stores the packs and index files for a version, and returns its snapshot without saving it.
-pub(super) fn archive(
+pub(super) fn store_version(
     job: &BackupJob,
     session: &RepositorySession,
     repository: &IndexedRepository,

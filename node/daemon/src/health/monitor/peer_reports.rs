@@ -58,7 +58,7 @@ pub(crate) struct PeerReport {
     /// The marks of the notices that the machine's user has [dismissed](super::dismissals), newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) seen: Vec<String>,
-    /// The latest request to [overwrite](crate::erasure) deleted content that the machine knows.
+    /// The latest request to [overwrite](crate::overwrite) deleted content that the machine knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) erasure: Option<u64>,
 }

@@ -44,7 +44,7 @@ impl ApiCommand for ExportRequest {
             let preserve = found.node().metadata() != FileMetadata::default();
             return export_decrypted(&node, reference, preserve, &call.progress).await;
         }
-        Ok(fs.archive(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
+        Ok(fs.export_car(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
     }
 }
 
@@ -71,7 +71,7 @@ async fn export_decrypted(
         let exclude = vec!["!*".to_owned()];
         let options = ReadOptions { preserve, no_dereference: true, exclude, ..ReadOptions::default() };
         let send = |bytes| pieces.blocking_send(Ok(ContentPiece(bytes))).is_ok();
-        if let Err(why) = ingest::archive(&path, &reference, options, send) {
+        if let Err(why) = ingest::forward_car(&path, &reference, options, send) {
             let _gone = pieces.blocking_send(Err(why.into()));
         }
     };

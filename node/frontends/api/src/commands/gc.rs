@@ -23,7 +23,7 @@ impl ApiCommand for GcRequest {
             node.status().give_up_unreadable(&self.give_up).await?;
         }
         let collected = node.status().collect_garbage(&call.progress).await?;
-        node.erase_freed().await?;
+        node.overwrite_freed().await?;
         Ok(single_item(collected))
     }
 }

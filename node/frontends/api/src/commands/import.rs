@@ -44,7 +44,7 @@ impl ApiCommand for ImportRequest {
         check_no_folder(&options)?;
         // Begin a throwaway transaction, so that an import that would be refused fails before the archive is read.
         begin_tree(fs, &options, None).await?.take_key(None)?;
-        let archive = fs.writer().archives().read(content, &shown, &call.progress).await?;
+        let archive = fs.writer().car_importer().read(content, &shown, &call.progress).await?;
         if options.name.is_some() && archive.roots.len() > 1 {
             return Err(Error::usage(format!(
                 "{shown} has {} roots, which cannot share one name",
@@ -85,7 +85,7 @@ impl ImportJob {
         let shown = whole.shown.clone();
         let adding =
             Adding { node: &self.node, options: &self.options, label: &self.label, shown: &shown, folder: None };
-        let mut added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
+        let mut added = adding.run(AddSource::Car(&self.archive, whole), &self.progress).await?;
         added.cid = root.to_string();
         Ok(Some((added, self)))
     }

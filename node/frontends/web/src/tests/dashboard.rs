@@ -3,11 +3,11 @@
 use std::io;
 
 use crate::{
-    archive::header_bytes,
     browse::listing::natural_key,
     events::{event, keyspace_shares},
     page::{FILES, ICON, html},
     preview_cache::{BLOCK_BYTES, insert},
+    tar_download::header_bytes,
 };
 use p2p_protocol::PeerId;
 use tar::{EntryType, Header};

@@ -58,7 +58,7 @@ pub enum AddSource<'a> {
     /// A stream of chunks that another process built from its files, and the key that it encrypted them with.
     Forwarded(Box<dyn AsyncRead + Send + Unpin>, Option<ContentKey>),
     /// One root of a CAR archive.
-    Archive(&'a VerifiedCar, CompleteDag),
+    Car(&'a VerifiedCar, CompleteDag),
 }
 
 /// A file that is stored but not yet linked into a directory.
@@ -115,7 +115,7 @@ impl Transaction {
             }
             AddSource::Stream(_) if is_convergent => return Err(FsError::ConvergentStream),
             AddSource::Forwarded(_, key) => self.take_key(key.clone())?,
-            AddSource::Archive(..) => self.take_key(None)?,
+            AddSource::Car(..) => self.take_key(None)?,
             AddSource::Path(_) | AddSource::Stream(_) => {}
         }
         (read.key, read.attributes) = (self.key(), true);
@@ -135,7 +135,7 @@ impl Transaction {
                 AddSource::Forwarded(chunks, _) => {
                     deps.ingest.add_forwarded(chunks, shown, plan, &*previous, progress).await
                 }
-                AddSource::Archive(archive, dag) => deps.ingest.add_dag(archive.blocks(), dag, plan, progress).await,
+                AddSource::Car(archive, dag) => deps.ingest.add_dag(archive.blocks(), dag, plan, progress).await,
             }
         };
         let content = self.refresh_during(storing).await?;
@@ -346,7 +346,7 @@ impl Transaction {
 
 impl Writer {
     /// Returns the service that verifies archives, which stores nothing.
-    pub fn archives(&self) -> &p2p_node_content::import::ImportService {
+    pub fn car_importer(&self) -> &p2p_node_content::import::ImportService {
         &self.deps.import
     }
 

@@ -8,25 +8,25 @@ use p2p_node_store::{DiskState, Store};
 use p2p_node_util::worker::WorkerHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::change_log::{ChangeLog, DiskFault, JournalLine, JournalSnapshot};
+use super::{ChangeLog, DiskFault, LoggedChange, NodeSample};
 
 /// Interval between snapshots: faults are reported within seconds, and a snapshot costs microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The services from which snapshots are read.
 #[derive(Debug)]
-pub(super) struct JournalDeps {
-    pub(super) network: Network,
-    pub(super) keyring: Keyring,
-    pub(super) locate: LocateService,
-    pub(super) repair: RepairService,
-    pub(super) store: Store,
+pub(crate) struct SamplerDeps {
+    pub(crate) network: Network,
+    pub(crate) keyring: Keyring,
+    pub(crate) locate: LocateService,
+    pub(crate) repair: RepairService,
+    pub(crate) store: Store,
 }
 
 /// Logs changes until the task is dropped.
-pub(super) async fn run(sources: JournalDeps, mut log: ChangeLog, work: WorkerHandle) {
+pub(crate) async fn run(sources: SamplerDeps, mut log: ChangeLog, work: WorkerHandle) {
     loop {
-        for JournalLine { warning, text } in log.observe(Instant::now().into_std(), sources.snapshot()) {
+        for LoggedChange { warning, text } in log.observe(Instant::now().into_std(), sources.snapshot()) {
             if warning {
                 tracing::warn!("{text}");
             } else {
@@ -39,14 +39,14 @@ pub(super) async fn run(sources: JournalDeps, mut log: ChangeLog, work: WorkerHa
     }
 }
 
-impl JournalDeps {
-    fn snapshot(&self) -> JournalSnapshot {
+impl SamplerDeps {
+    fn snapshot(&self) -> NodeSample {
         let (membership, health) = (self.keyring.current(), self.repair.health());
         let name = |peer| self.locate.label(peer).map_or_else(|| peer.to_string(), |label| label.as_str().to_owned());
         let table = self.network.peers().borrow().clone();
         // An open network has no fixed members, so its peers are not tracked.
         let members = table.peers.iter().filter(|(_, row)| row.connected && membership.is_private());
-        JournalSnapshot {
+        NodeSample {
             connected: members.map(|(peer, _)| (*peer, name(peer))).collect(),
             excluded: membership.excluded_peers(),
             key_version: membership.key_version(),

@@ -6,15 +6,15 @@
 //! written once.
 //!
 //! This is safe because the index drops a location only after the deletion or the compacted copy is synced, so a replay
-//! always finds that later record. Like compaction, erasure trusts the index. Headers stay, so that the log remains
-//! readable. The filler is a pattern rather than zeros, to tell erased records from damaged ones, whose chunks are
+//! always finds that later record. Like compaction, overwriting trusts the index. Headers stay, so that the log remains
+//! readable. The filler is a pattern rather than zeros, to tell overwritten records from damaged ones, whose chunks are
 //! fetched again.
 //!
 //! The guarantee covers chunk payloads in segment files, and the values that may name files. It excludes other values,
 //! quarantined copies, old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
 //!
-//! No command reports how many freed bytes are still waiting to be overwritten. Because erasure trusts the index, the
-//! scrub erases the local copy of a chunk if the index loses its entry while the daemon runs.
+//! No command reports how many freed bytes are still waiting to be overwritten. Because overwriting trusts the index, the
+//! scrub overwrites the local copy of a chunk if the index loses its entry while the daemon runs.
 
 use std::{
     io::{self, IoSlice},
@@ -24,16 +24,16 @@ use std::{
 
 use super::disk::{Disk, DiskFile, WRITE_BYTES};
 
-/// Filler that is repeated from the first byte of an erased payload.
+/// Filler that is repeated from the first byte of an overwritten payload.
 const PATTERN: [u8; 8] = *b"p2pgone\n";
 
 /// Returns whether the payload is completely overwritten with the pattern.
-pub(super) fn is_erased(payload: &[u8]) -> bool {
+pub(super) fn is_overwritten(payload: &[u8]) -> bool {
     payload.chunks(PATTERN.len()).all(|part| PATTERN.starts_with(part))
 }
 
 /// Overwrites payloads in one segment. After an error it logs once and leaves the rest to the next pass.
-pub(super) struct Eraser<'a> {
+pub(super) struct Overwriter<'a> {
     disk: &'a dyn Disk,
     path: &'a Path,
     /// The segment, opened for writing on first use.
@@ -41,15 +41,15 @@ pub(super) struct Eraser<'a> {
     failed: bool,
 }
 
-impl<'a> Eraser<'a> {
-    /// Creates an eraser for the segment file at `path`.
+impl<'a> Overwriter<'a> {
+    /// Creates an overwriter for the segment file at `path`.
     pub(super) fn new(disk: &'a dyn Disk, path: &'a Path) -> Self {
         Self { disk, path, file: None, failed: false }
     }
 
     /// Overwrites a payload of `length` bytes (at most 2 MiB) at `offset`, and returns the bytes written. Durable after
     /// [`Self::finish`].
-    pub(super) fn erase(&mut self, offset: u64, length: usize) -> u64 {
+    pub(super) fn overwrite(&mut self, offset: u64, length: usize) -> u64 {
         if self.failed {
             return 0;
         }
@@ -93,16 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fully_overwritten_payload_counts_as_erased() {
+    fn only_a_fully_overwritten_payload_counts_as_overwritten() {
         let whole: Vec<u8> = PATTERN.iter().copied().cycle().take(30).collect();
         for length in 0..30 {
-            assert!(is_erased(&whole[..length]), "{length}");
+            assert!(is_overwritten(&whole[..length]), "{length}");
         }
         for at in 0..30 {
             let mut torn = whole.clone();
             torn[at] ^= 1;
-            assert!(!is_erased(&torn), "{at}");
+            assert!(!is_overwritten(&torn), "{at}");
         }
-        assert!(!is_erased(&[0; 30]));
+        assert!(!is_overwritten(&[0; 30]));
     }
 }

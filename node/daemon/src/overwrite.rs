@@ -39,7 +39,7 @@ impl LocalNode {
     /// # Errors
     /// Fails if the store or the data directory does.
     #[boxed]
-    pub async fn erase_freed(&self) -> Result<()> {
+    pub async fn overwrite_freed(&self) -> Result<()> {
         let OverwriteProgress { asked, done, .. } = *self.fs().history().overwrites().borrow();
         if asked == done {
             return Ok(());
@@ -47,7 +47,7 @@ impl LocalNode {
         let mut position = None;
         loop {
             let began = Instant::now();
-            position = self.services().store.erase_step(position, STEP_BYTES).await?.next;
+            position = self.services().store.overwrite_step(position, STEP_BYTES).await?.next;
             if position.is_none() {
                 return self.drop_caches().await;
             }
@@ -88,16 +88,16 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
     loop {
         let asked = fs.history().wait_for_overwrite(grace + SLACK).await?;
         let mut is_freed = node.upgrade()?.free_expired().await;
-        let mut erased = node.upgrade()?.erase_freed().await;
+        let mut overwritten = node.upgrade()?.overwrite_freed().await;
         // Some chunks wait for a catalogue sync with an absent machine. They get a second pass.
-        while !is_freed || erased.is_err() {
-            if let Err(error) = &erased {
+        while !is_freed || overwritten.is_err() {
+            if let Err(error) = &overwritten {
                 tracing::warn!(%error, "deleted data is not overwritten yet");
             }
             sleep(RETRY_INTERVAL.min(grace + SLACK)).await;
             is_freed = node.upgrade()?.free_expired().await;
-            if is_freed || erased.is_err() {
-                erased = node.upgrade()?.erase_freed().await;
+            if is_freed || overwritten.is_err() {
+                overwritten = node.upgrade()?.overwrite_freed().await;
             }
         }
         fs.history().advance_overwrites(OverwriteProgress { done: asked, ..OverwriteProgress::default() }).await;

@@ -1,6 +1,6 @@
 //! Records which parts of a snapshot a restore has already stored, so that an interrupted restore can resume.
 //!
-//! The journal is the file `restores/SNAPSHOT` in the data directory. A part is reused only if the network still has
+//! The resume file is the file `restores/SNAPSHOT` in the data directory. A part is reused only if the network still has
 //! all its chunks, so the file need not be synced, and a lost or torn line only costs time.
 
 use std::{
@@ -30,7 +30,7 @@ type SavedLink = (String, u64, u64);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum RestoreJournalLine {
+enum ResumeLine {
     /// The content key for an encrypted name. A resumed restore produces the same chunks only if it uses the same key.
     Key([u8; 32]),
     /// A restored entry, identified by the hash of its path because the path may be secret.
@@ -39,7 +39,7 @@ enum RestoreJournalLine {
     Root([u8; 32], bool),
 }
 
-pub(super) struct RestoreJournal {
+pub(super) struct ResumeFile {
     path: PathBuf,
     file: File,
     key: [u8; 32],
@@ -47,7 +47,7 @@ pub(super) struct RestoreJournal {
     root: Option<([u8; 32], bool)>,
 }
 
-impl RestoreJournal {
+impl ResumeFile {
     pub(super) fn open(data_dir: &Path, snapshot: Id) -> Result<Self> {
         let directory = data_dir.join("restores");
         let path = directory.join(snapshot.to_hex().as_str());
@@ -65,19 +65,19 @@ impl RestoreJournal {
         let lines = BufReader::new(&file).split(b'\n').map_while(std::result::Result::ok);
         for line in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
             match line {
-                RestoreJournalLine::Key(saved) => key = Some(saved),
-                RestoreJournalLine::Entry(path, content, attributes) => {
+                ResumeLine::Key(saved) => key = Some(saved),
+                ResumeLine::Entry(path, content, attributes) => {
                     let entry = |content| RestoredEntry { content, attributes: attributes.and_then(to_link) };
                     entries.extend(to_link(content).map(|content| (path, entry(content))));
                 }
-                RestoreJournalLine::Root(digest, is_complete) => root = Some((digest, is_complete)),
+                ResumeLine::Root(digest, is_complete) => root = Some((digest, is_complete)),
             }
         }
-        let mut journal = Self { path, file, key: key.unwrap_or_else(rand::random), entries, root };
+        let mut resume = Self { path, file, key: key.unwrap_or_else(rand::random), entries, root };
         if key.is_none() {
-            journal.append(&RestoreJournalLine::Key(journal.key));
+            resume.append(&ResumeLine::Key(resume.key));
         }
-        Ok(journal)
+        Ok(resume)
     }
 
     pub(super) fn key(&self) -> ContentKey {
@@ -91,12 +91,12 @@ impl RestoreJournal {
     pub(super) fn note(&mut self, path: &str, RestoredEntry { content, attributes }: RestoredEntry) {
         self.entries.insert(self.hash(path), RestoredEntry { content, attributes });
         let saved = |link: DagLink| (link.cid.to_string(), link.size, link.tsize);
-        self.append(&RestoreJournalLine::Entry(self.hash(path), saved(content), attributes.map(saved)));
+        self.append(&ResumeLine::Entry(self.hash(path), saved(content), attributes.map(saved)));
     }
 
     pub(super) fn note_root(&mut self, root: Cid, is_complete: bool) {
         self.root = Some((root.hash.digest, is_complete));
-        self.append(&RestoreJournalLine::Root(root.hash.digest, is_complete));
+        self.append(&ResumeLine::Root(root.hash.digest, is_complete));
     }
 
     /// Returns whether `root` is the root that an earlier restore of this snapshot produced.
@@ -108,9 +108,9 @@ impl RestoreJournal {
         self.root.is_none_or(|(_, is_complete)| is_complete)
     }
 
-    /// Truncates the journal to the line that records the root.
+    /// Truncates the resume file to the line that records the root.
     pub(super) fn finish(self) {
-        let line = self.root.map(|(digest, is_complete)| RestoreJournalLine::Root(digest, is_complete));
+        let line = self.root.map(|(digest, is_complete)| ResumeLine::Root(digest, is_complete));
         drop(self.file);
         let _only_a_hint = match line {
             Some(line) => fs::write(&self.path, serde_json::to_vec(&line).unwrap_or_default()),
@@ -123,7 +123,7 @@ impl RestoreJournal {
     }
 
     /// Appends a line. The line break is written first, so that a torn line does not corrupt the next one.
-    fn append(&mut self, line: &RestoreJournalLine) {
+    fn append(&mut self, line: &ResumeLine) {
         let line = format!("\n{}", serde_json::to_string(line).unwrap_or_default());
         let _only_a_hint = self.file.write_all(line.as_bytes());
     }
