@@ -23,6 +23,7 @@
 pub mod cli;
 mod library;
 
+pub use libp2p::Multiaddr;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_api as api;
 #[cfg_attr(docsrs, doc(hidden))]

@@ -113,9 +113,10 @@ impl Node {
     }
 
     /// Lists the current version of every file and folder that is stored in the network, with or without a name.
+    /// Without a peer, it lists what this node already knows, so call [`wait_for_peers`](Self::wait_for_peers) first.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// The store cannot be read, or a node that has just joined has not received the names yet.
     pub async fn names(&self) -> Result<Vec<CatalogueLine>> {
         self.run_command(LsRequest {}, None).await?.try_collect().await
     }

@@ -776,8 +776,8 @@ highest, and may include offline ones.
 
 With a REF, runs a Kademlia lookup for its root chunk, even in a network so small that other commands need none. \
 Prints the machines that it asked, and the 20 closest with the first digits of their distances. The closest machines \
-hold the chunk, except that light and full machines are passed over, and each site gets a copy. Others may have an \
-extra copy. A CID need not be stored anywhere.
+hold the chunk, except that light machines and those without free space are passed over, and each site gets a copy. \
+Others may have an extra copy. A CID need not be stored anywhere.
 
 Examples:
   p2p-node dht
