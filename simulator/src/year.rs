@@ -27,7 +27,7 @@ use crate::{
     world::World,
 };
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const MACHINES: usize = 40;
 const CONTAINERS_A_DAY: usize = 10;
 const DAYS_PER_REPLACEMENT: u32 = 9;
@@ -200,7 +200,7 @@ impl SimulatedOffice {
             self.world.publications[build as usize].publisher = through;
             self.world.withdraw(build);
         }
-        self.pass(Duration::from_secs(60));
+        self.pass(Duration::from_mins(1));
     }
 
     /// Makes the running machines exchange all their status reports and membership notes, including outdated ones.

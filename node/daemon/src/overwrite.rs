@@ -29,7 +29,7 @@ pub const THUMBNAILS: &str = "thumbnails";
 /// Time for a deletion to be indexed here, and for the one that another machine has reported to arrive.
 const SLACK: Duration = Duration::from_secs(10);
 /// Longest interval between checks while chunks whose grace period has ended cannot be freed yet.
-const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 /// Bytes of removed chunks that are read in one step.
 const STEP_BYTES: u64 = 16 << 20;
 

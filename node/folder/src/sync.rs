@@ -99,7 +99,7 @@ type Result<T, E = FolderSyncError> = std::result::Result<T, E>;
 
 /// Why a folder cannot be synced, or why saving it failed.
 #[derive(Clone, Debug, thiserror::Error, derive_more::From)]
-#[allow(missing_docs)] // The messages document the variants.
+#[expect(missing_docs, reason = "the messages document the variants")]
 pub enum FolderSyncError {
     #[error("cannot read {}: {why}", path.display())]
     Unreadable { path: PathBuf, why: String },
@@ -298,7 +298,7 @@ pub struct SyncCommand {
 
 /// The services that folder sync depends on. Names are changed only through `fs`.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)] // The types document the fields.
+#[expect(missing_docs, reason = "the types document the fields")]
 pub struct SyncDeps {
     pub fs: Fs,
     pub ingest: IngestService,

@@ -167,7 +167,7 @@ impl Default for NetTuning {
             handshake_timeout: Duration::from_secs(10),
             // TCP and QUIC keep-alives detect a dead peer sooner (`transport.rs`, `quic.rs`), so only a relayed peer
             // takes this long to be detected. More frequent pings would cost traffic and battery on every connection.
-            ping_after_idle: Duration::from_secs(600),
+            ping_after_idle: Duration::from_mins(10),
             // Together these two values detect a dead peer within 20 s while data is being sent to it. They are safe on
             // a busy link, because any received byte counts as a reply.
             ping_after_unanswered: Duration::from_secs(4),
@@ -177,7 +177,7 @@ impl Default for NetTuning {
             mdns_wait: Duration::from_millis(1500),
             first_round: Duration::from_secs(10),
             redial_min: Duration::from_secs(1),
-            redial_max: Duration::from_secs(60),
+            redial_max: Duration::from_mins(1),
         }
     }
 }

@@ -13,8 +13,8 @@
 //! The guarantee covers chunk payloads in segment files, and the values that may name files. It excludes other values,
 //! quarantined copies, old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
 //!
-//! No command reports how many freed bytes are still waiting to be overwritten. Because overwriting trusts the index, the
-//! scrub overwrites the local copy of a chunk if the index loses its entry while the daemon runs.
+//! No command reports how many freed bytes are still waiting to be overwritten. Because overwriting trusts the index,
+//! the scrub overwrites the local copy of a chunk if the index loses its entry while the daemon runs.
 
 use std::{
     io::{self, IoSlice},

@@ -130,7 +130,8 @@ impl RecordHeader {
         }
     }
 
-    /// Returns whether `body` is that of a value which was overwritten, because a later record has removed or replaced it.
+    /// Returns whether `body` is that of a value which was overwritten, because a later record has removed or replaced
+    /// it.
     pub(super) fn is_overwritten_value(self, body: &[u8]) -> bool {
         matches!(self, Self::Value { key, value: 1.., .. } if is_overwritten(&body[key..]))
     }

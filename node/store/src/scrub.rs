@@ -87,8 +87,8 @@ impl Store {
         Ok(self.with_index(|table| table.damaged(&Key::from(hash)))?.is_some())
     }
 
-    /// Verifies chunks and overwrites removed ones from `position` on; `None` starts a new pass. Covers about `bytes` of
-    /// payload, and at least one chunk. The caller sets the pace. Does nothing for an in-memory store.
+    /// Verifies chunks and overwrites removed ones from `position` on; `None` starts a new pass. Covers about `bytes`
+    /// of payload, and at least one chunk. The caller sets the pace. Does nothing for an in-memory store.
     pub async fn scrub_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
         self.step(position, bytes, ScrubScope::All).await
     }

@@ -8,7 +8,7 @@ use p2p_protocol::catalogue::{MAX_VERSIONS, WriterKind};
 
 /// Why a name could not be read or changed. String fields hold a name, or a path that starts with its name.
 #[derive(Clone, Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages document the variants.
+#[expect(missing_docs, reason = "the messages document the variants")]
 pub enum FsError {
     #[error("{0} cannot be changed: only content with a name has versions")]
     Unnamed(String),

@@ -10,7 +10,7 @@ use p2p_tests::{
 use super::shared_names::{change, machines, save, wait_for_text};
 
 const SECRET: &str = "the combination is 19-44-07";
-const LONG_TIMEOUT: Duration = Duration::from_secs(120);
+const LONG_TIMEOUT: Duration = Duration::from_mins(2);
 
 fn has_secret(node: &Daemon) -> bool {
     let mut contents = files_below(node.data_dir()).into_iter().flat_map(fs::read);

@@ -17,7 +17,7 @@ use crate::{
 const SECRET: &str = "passport number 7731";
 
 /// A trash period that no test waits for unless it means to.
-const LONG: Duration = Duration::from_secs(30 * 86_400);
+const LONG: Duration = Duration::from_hours(30 * 24);
 
 /// Time for connected machines to exchange notes and to act on them.
 const MOMENT: Duration = Duration::from_secs(10);
@@ -419,7 +419,7 @@ async fn a_former_path_that_had_other_content_before_pruned_versions_is_named() 
         home.put(NAS, &format!("docs/{number}"), "a letter").await;
     }
     run(&mut home, NAS, "mv docs/passport docs/id").await;
-    advance(Duration::from_secs(25 * 3600)).await;
+    advance(Duration::from_hours(25)).await;
     until("versions are pruned", async || home.on(NAS).cat("docs@5/text").await.is_err()).await;
 
     let report = home.on(NAS).erase("docs/id").await.expect("it begins");

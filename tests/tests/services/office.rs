@@ -13,7 +13,7 @@ use crate::{
     machines::label,
 };
 
-const WEEK: Duration = Duration::from_secs(7 * 86_400);
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 /// Simulating idle machines costs processor time, so each week consists of a jump of the date and one trash period of
 /// running time.

@@ -12,7 +12,7 @@ use p2p_node::{
 use p2p_protocol::catalogue::MAX_VERSIONS;
 use tokio::time::{advance, sleep};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Starts a machine with the name `docs`, which has ten folders.
 async fn start() -> Services {

@@ -31,7 +31,7 @@ const SLOW: LinkProfile = LinkProfile { latency: Duration::from_millis(1), bytes
 /// Long enough for a synced folder to publish a version, and for a healthy machine to receive it.
 const MOMENT: Duration = Duration::from_secs(20);
 /// The time limit for a command. A command that takes longer counts as not having reported success.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_mins(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Command {

@@ -192,7 +192,7 @@ async fn conflicted_copy_stays_private_and_a_paused_folder_warns_its_sharer() {
     assert_eq!(entry.annotation.metadata.mode, Some(0o600));
 
     home.sync_with(NAS, json!({ "two_way": true, "paused": true })).await.unwrap();
-    let line = nas.node.share("docs", std::time::Duration::from_secs(60)).await.unwrap();
+    let line = nas.node.share("docs", std::time::Duration::from_mins(1)).await.unwrap();
     assert!(line.warnings.concat().contains("paused"), "{line:?}");
 }
 

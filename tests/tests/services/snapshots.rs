@@ -12,7 +12,7 @@ use p2p_node::{
 use p2p_protocol::{catalogue::VersionParent, replication::KeyRange};
 use tokio::time::{advance, sleep};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// Noon of 2030-01-01 in UTC, in Unix milliseconds.
 const NEW_YEAR: u64 = 1_893_499_200_000;
 
@@ -62,7 +62,7 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
         publish(&node, day).await;
         sleep(Duration::from_secs(5)).await;
         if day == 105 || day == 364 {
-            sleep(Duration::from_secs(600)).await;
+            sleep(Duration::from_mins(10)).await;
             let [versions, snapshots, rows] = counts(&node);
             seen.push([node.catalogue.count_and_fingerprint().0, versions, snapshots, rows]);
         }

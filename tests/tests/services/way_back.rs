@@ -19,7 +19,7 @@ use crate::{
     mounted::Mounted,
 };
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Returns the names in `ls --removed`, sorted.
 async fn trash(home: &Household, machine: Machine) -> Vec<String> {

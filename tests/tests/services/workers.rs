@@ -37,8 +37,8 @@ use crate::{
     machines::{LAPTOP, Machine},
 };
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// The supervised workers. Each has its name, a machine that runs it, and the description of its work in its finding.
 const WORKERS: &[(&str, Machine, &str)] = &[

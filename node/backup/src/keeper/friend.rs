@@ -45,7 +45,7 @@ const BOOKKEEPING_DIVISOR: u64 = 50;
 const MIN_OWN_BYTES: u64 = 128 << 20;
 const MAX_OWN_BYTES: u64 = 10 << 30;
 /// How often the held files are considered for freeing. That accesses the disk only if one of them is due.
-pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 
 /// A friend whose backup this machine keeps, or whose connection it relays.
 pub(super) struct KeptFriend {

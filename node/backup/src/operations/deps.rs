@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The services and settings that backups depend on.
-#[allow(missing_docs)] // The types document the fields.
+#[expect(missing_docs, reason = "the types document the fields")]
 pub struct BackupDeps {
     pub fs: Fs,
     pub store: Store,

@@ -135,8 +135,8 @@ pub(crate) struct BackupLedger {
     /// The names that the last run skipped because their snapshots are newer than their current versions.
     #[serde(default)]
     pub(crate) outdated: Vec<String>,
-    /// The [snapshots with changes that their folders lack](super::run::RunOutcome::forked) about which the user has already
-    /// been notified.
+    /// The [snapshots with changes that their folders lack](super::run::RunOutcome::forked) about which the user has
+    /// already been notified.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told_forks: Vec<(String, i64)>,
     /// For each folder id, the name under which `--only` selected it. It is recorded here because pruning may remove

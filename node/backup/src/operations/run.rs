@@ -55,7 +55,7 @@ use crate::{
 /// `MIN_SLICE..=MAX_SLICE`. A restart loses the work of the current slice.
 const SLICES_PER_INTERVAL: u32 = 12;
 const MIN_SLICE: Duration = Duration::from_secs(1);
-const MAX_SLICE: Duration = Duration::from_secs(300);
+const MAX_SLICE: Duration = Duration::from_mins(5);
 /// The index is reloaded once archiving has taken this many times as long as the last load. Versions archived between
 /// two loads are not deduplicated against each other, but thousands of small versions do not each pay for a load.
 const INDEX_FACTOR: u32 = 10;

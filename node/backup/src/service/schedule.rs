@@ -26,11 +26,11 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Bounds of the exponential backoff after a failed run. The delay never exceeds the backup's interval.
 const MIN_RETRY: Duration = Duration::from_secs(4);
-const MAX_RETRY: Duration = Duration::from_secs(1800);
+const MAX_RETRY: Duration = Duration::from_mins(30);
 const CHECK_SECONDS: u64 = 7 * 24 * 3600;
 /// How long a job may show no progress before it counts as hung. Pruning or checking a large repository over a slow
 /// link shows none for hours.
-const HANG_LIMIT: Duration = Duration::from_secs(6 * 3600);
+const HANG_LIMIT: Duration = Duration::from_hours(6);
 
 /// Keeps a backup up to date until it is removed, or the node stops.
 pub(super) fn start(backup: Arc<OwnBackup>) {

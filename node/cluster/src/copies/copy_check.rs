@@ -37,7 +37,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Age at which a result is no longer reported.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_mins(1);
 /// Delay before an inconclusive check is repeated once. Right after an add, the machines are still indexing it.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 

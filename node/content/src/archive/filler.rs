@@ -22,7 +22,7 @@ use super::{ArchiveDeps, backlog::ArchiveBacklog, version::fill};
 const MAX_WAITING: usize = 4096;
 /// Bounds of the pause before the catalogue is read again for versions that were left incomplete.
 const MIN_RETRY: Duration = Duration::from_secs(2);
-const MAX_RETRY: Duration = Duration::from_secs(600);
+const MAX_RETRY: Duration = Duration::from_mins(10);
 
 /// A page of the catalogue, and whether to queue its current versions (`true`) or its past versions (`false`).
 type ListedPage = (Result<Vec<Publication>, StoreError>, bool);

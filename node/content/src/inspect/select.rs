@@ -28,7 +28,7 @@ pub enum RestoreChoice {
 
 /// The parts of `MACHINE/NAME@VERSION/path`, whether or not that version is retained.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs)] // The names document the fields.
+#[expect(missing_docs, reason = "the names document the fields")]
 pub struct NumberedPath {
     pub machine: Option<PeerId>,
     pub name: String,

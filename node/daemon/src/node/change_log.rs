@@ -18,13 +18,13 @@ use crate::settings::units::{human_duration, human_size};
 
 /// Maximum number of reports of a short-lived condition within [`MONTH`].
 const MAX_REPORTS_PER_MONTH: usize = 3;
-const MONTH: Duration = Duration::from_secs(30 * 86_400);
+const MONTH: Duration = Duration::from_hours(30 * 24);
 /// Duration after which a condition is reported regardless of the monthly limit.
-const ALWAYS_REPORT_AFTER: Duration = Duration::from_secs(3 * 86_400);
+const ALWAYS_REPORT_AFTER: Duration = Duration::from_hours(3 * 24);
 /// Delay before reporting a repair that has no reported cause. Copies left over from an add arrive within seconds.
-const REPAIR_REPORT_DELAY: Duration = Duration::from_secs(60);
+const REPAIR_REPORT_DELAY: Duration = Duration::from_mins(1);
 /// Time without progress after which a repair counts as finished.
-const REPAIR_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of tracked machines, equal to the number remembered across restarts.
 const MAX_MACHINES: usize = 1024;
 
@@ -61,7 +61,7 @@ impl DiskFault {
     fn delay(self) -> Duration {
         match self {
             Self::Full | Self::Failing => Duration::ZERO,
-            Self::Damage => Duration::from_secs(15 * 60),
+            Self::Damage => Duration::from_mins(15),
         }
     }
 
@@ -283,10 +283,10 @@ mod tests {
         libp2p::identity::Keypair::ed25519_from_bytes([seed; 32]).expect("any 32 bytes are a key").public().to_peer_id()
     }
 
-    const MINUTE: Duration = Duration::from_secs(60);
-    const HOUR: Duration = Duration::from_secs(3600);
-    const DAY: Duration = Duration::from_secs(86_400);
-    const DELAY: Duration = Duration::from_secs(900);
+    const MINUTE: Duration = Duration::from_mins(1);
+    const HOUR: Duration = Duration::from_hours(1);
+    const DAY: Duration = Duration::from_hours(24);
+    const DELAY: Duration = Duration::from_mins(15);
 
     /// A node that knows three machines, and its log output.
     struct ChangeLogFixture {

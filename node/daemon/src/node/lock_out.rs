@@ -31,7 +31,7 @@ use crate::{
 /// is saved.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between catalogue searches for set-aside versions, once the lock-out's notice has been dismissed.
-const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(120);
+const LATE_SEARCH_INTERVAL: Duration = Duration::from_mins(2);
 /// The pause after a catalogue search is at least this multiple of the search's duration.
 const SEARCH_FACTOR: u32 = 1000;
 /// The maximum number of logins named in the notice. More would not fit in an alert.

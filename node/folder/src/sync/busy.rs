@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
 /// How long a file that appears half written is postponed. The wait is bounded because the file may instead be a log
 /// that was truncated and stays open.
-const UNFINISHED_PATIENCE: Duration = Duration::from_secs(600);
+const UNFINISHED_PATIENCE: Duration = Duration::from_mins(10);
 /// Maximum number of files that are postponed for their recent times. Further files are saved in their current state.
 /// The number of unfinished files is bounded by the descriptors that programs may open.
 const MAX_FILES: usize = 4096;

@@ -358,7 +358,7 @@ mod tests {
             fs::write(top.join(file), "line")?;
         }
         // Events arrive in order, so the event for the last file proves that all earlier events have arrived.
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while !lock(&inbox.pending).paths.touch(&["letter"]) {
             assert!(Instant::now() < deadline, "no event came: {:?}", watcher.failure());
             sleep(Duration::from_millis(5));
@@ -377,7 +377,7 @@ mod tests {
         let poller = DatabasePoller::start(top.path().to_owned(), inbox.clone(), Duration::from_millis(5));
         poller.add_directory(top.path());
         write_all("commit")?;
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while lock(&inbox.pending).paths.is_empty() {
             assert!(Instant::now() < deadline, "the commit was not noticed");
             sleep(Duration::from_millis(5));

@@ -10,7 +10,7 @@ use super::SyncDeps;
 
 /// The longest time between two checks. A bad sector on another machine raises no event, so only a periodic check finds
 /// it.
-const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const MAX_INTERVAL: Duration = Duration::from_hours(24);
 /// Maximum number of damaged chunks that are compared to detect new damage. Further damage is found after
 /// `MAX_INTERVAL`.
 const MAX_DAMAGED: usize = 256;

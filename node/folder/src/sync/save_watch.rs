@@ -22,7 +22,7 @@ use super::{
 /// Minutes without progress after which a folder counts as stalled. This is three times the longest pause between
 /// retries.
 pub(super) const STALL_MINUTES: u64 = 15;
-const STALL_TIME: Duration = Duration::from_secs(60 * STALL_MINUTES);
+const STALL_TIME: Duration = Duration::from_mins(STALL_MINUTES);
 /// Maximum number of unsaved changes that are tracked. Further changes are tracked once these are saved.
 const MAX_CHANGES: usize = 4096;
 

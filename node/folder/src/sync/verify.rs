@@ -43,7 +43,7 @@ use super::{
 /// loses little progress.
 const SLICE_SECONDS: u64 = 86_400;
 /// Pause before a slice that could not run is tried again.
-const RETRY_PAUSE: Duration = Duration::from_secs(600);
+const RETRY_PAUSE: Duration = Duration::from_mins(10);
 /// How often the reported files are checked to see whether the user has resolved their differences. The check reads a
 /// file only if its path or its stored entry has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use super::{
 
 const MAX_LOCKS: usize = 4096;
 /// Maximum lifetime of a lock that is not refreshed. This is how long a crashed program can keep its file locked.
-pub const MAX_LIFETIME: Duration = Duration::from_secs(3600);
+pub const MAX_LIFETIME: Duration = Duration::from_hours(1);
 const MAX_OWNER_BYTES: usize = 2048;
 /// Maximum size of the locks that a listing shows for one entry. The longest lock takes 18 KiB, a usual one 500 bytes.
 const MAX_SHOWN_BYTES: usize = 32 << 10;

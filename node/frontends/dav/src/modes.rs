@@ -11,7 +11,7 @@ use super::{DavCall, HttpResult, split_name};
 
 /// How long a path keeps the mode of a file that was moved away from it. The new content is uploaded in this time, or
 /// its upload begins.
-const SAVE_TIME: Duration = Duration::from_secs(3600);
+const SAVE_TIME: Duration = Duration::from_hours(1);
 
 /// The notable modes of the files that were last moved away, by their former paths.
 pub(super) type VacatedModes = RecentValues<Vec<String>, (u32, Instant), 4096>;

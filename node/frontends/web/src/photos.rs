@@ -45,7 +45,7 @@ use crate::{
 /// Maximum number of stored folders included in a response. The most recently changed folders are included.
 const MAX_NAMES: usize = 1000;
 /// How long the scans stay in memory after the last request.
-const IDLE_TIME: Duration = Duration::from_secs(120);
+const IDLE_TIME: Duration = Duration::from_mins(2);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

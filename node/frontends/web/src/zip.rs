@@ -69,7 +69,7 @@ const TIME_FIELD: ExtraFieldId = ExtraFieldId::EXTENDED_TIMESTAMP;
 /// Maximum size of a posted selection, enough for about 100,000 names.
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 const MAX_SELECTIONS: usize = 8;
-const SELECTION_LIFETIME: Duration = Duration::from_secs(600);
+const SELECTION_LIFETIME: Duration = Duration::from_mins(10);
 
 #[derive(Deserialize)]
 struct ZipSelection {

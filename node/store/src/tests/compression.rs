@@ -1,4 +1,5 @@
-//! Tests of compressed records: accounting, damage, overwriting, range reads, and the conversion of uncompressed records.
+//! Tests of compressed records: accounting, damage, overwriting, range reads, and the conversion of uncompressed
+//! records.
 
 use std::fs;
 

@@ -196,7 +196,8 @@ fn has_bytes(disk: &TestDisk, chunk: &Chunk) -> bool {
     })
 }
 
-/// Checks that overwriting survives a power cut, and that an index rebuild does not mistake overwritten records for damage.
+/// Checks that overwriting survives a power cut, and that an index rebuild does not mistake overwritten records for
+/// damage.
 #[test]
 fn a_pass_overwrites_what_was_removed_and_nothing_else() {
     for bytes in [1, 2500, 1 << 30] {

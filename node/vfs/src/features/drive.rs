@@ -55,7 +55,7 @@ pub struct DrivePath {
 
 /// The type of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[allow(missing_docs)] // The names document the variants.
+#[expect(missing_docs, reason = "the names document the variants")]
 pub enum DriveKind {
     File,
     Directory,

@@ -22,11 +22,11 @@ const PAUSE_PER_CHUNK: Duration = Duration::from_millis(10);
 const HOPELESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait without any awaited chunk arriving. The newest version is fetched first, so a backlog does not
 /// explain such a pause.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Why a version is not at two sites.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages document the variants.
+#[expect(missing_docs, reason = "the messages document the variants")]
 pub enum SiteShortfall {
     #[error("a single copy cannot be at two sites")]
     OneCopy,

@@ -29,7 +29,7 @@ pub(super) const MAX_COMPARED_FILES: usize = 256;
 
 /// What happened to a path.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs)] // The names document the variants.
+#[expect(missing_docs, reason = "the names document the variants")]
 pub enum FileChangeKind {
     Added,
     Changed,
@@ -48,7 +48,7 @@ pub struct FileChange {
 
 /// The numbers of [`FileChange`]s by their kind.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[allow(missing_docs)] // The names document the fields.
+#[expect(missing_docs, reason = "the names document the fields")]
 pub struct ChangeCounts {
     pub added: u64,
     pub changed: u64,

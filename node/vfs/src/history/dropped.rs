@@ -248,7 +248,8 @@ impl History {
             archive.hold(dropped, self.deps.grace_period).await?;
         }
         self.list_as_dropped(name, dropped, true).await?;
-        // An erasure has its own notice. The report that a machine has revised everything may arrive with the revisions.
+        // An erasure has its own notice. The report that a machine has revised everything may arrive with the
+        // revisions.
         let is_erasure = self.has_erasure(name);
         let unexplained = dropped.iter().filter(|old| !(is_erasure && self.is_revised(old)));
         for publisher in unexplained.map(|old| old.publisher).collect::<BTreeSet<_>>() {

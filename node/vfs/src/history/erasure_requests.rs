@@ -87,7 +87,8 @@ pub(crate) struct ErasureReport {
     pub(crate) waits: BTreeSet<ErasureWait>,
     /// The roots with which erased files came back, at most [`MAX_REVIVED`].
     pub(crate) revived: BTreeSet<SaltedHash>,
-    /// The [request to overwrite](crate::history::overwrite::OverwriteProgress::asked) that the machine made once nothing kept the file, or 0.
+    /// The [request to overwrite](crate::history::overwrite::OverwriteProgress::asked) that the machine made once
+    /// nothing kept the file, or 0.
     pub(crate) overwrite: u64,
     /// Whether the machine has seen that all machines are done. It then no longer looks at the erasure.
     pub(crate) is_closed: bool,

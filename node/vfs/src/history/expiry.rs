@@ -8,7 +8,7 @@ use p2p_protocol::reconcile::Fingerprint;
 use super::History;
 
 /// Delay before the first round after a start, which leaves time to connect to the other machines.
-const FIRST_ROUND: Duration = Duration::from_secs(300);
+const FIRST_ROUND: Duration = Duration::from_mins(5);
 
 impl History {
     pub(crate) fn start_retention(&self) {

@@ -41,7 +41,7 @@ pub(crate) const FORMATS: StoredFormats = &[&DELETED];
 /// version at [`MAX_VERSIONS`] regardless of policy, and the margin allows for a second attempt.
 pub(super) const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
 /// Maximum delay before retrying after a failure. Without a delay, every write would wait for an offline machine.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(5);
 
 /// Returns the versions with content, newest first.
 fn contents(line: &Timeline) -> impl DoubleEndedIterator<Item = &Publication> {

@@ -16,7 +16,7 @@ use crate::{Result, error::FsError};
 
 /// How long a reader on a newly joined machine waits while names keep arriving. This is the longest that a catalogue
 /// sync may take. A sync with an unresponsive peer fails within a minute, which ends the wait.
-const FIRST_NAMES_TIMEOUT: Duration = Duration::from_secs(300);
+const FIRST_NAMES_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How long a machine that has just joined waits for its first peer before it refuses to create a name.
 const FIRST_PEER_TIMEOUT: Duration = Duration::from_secs(30);

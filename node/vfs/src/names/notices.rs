@@ -23,7 +23,7 @@ const MAX_REWRITE_NOTICES: usize = 5;
 /// An event concerning acknowledged writes that needs the user's attention.
 #[derive(Clone, PartialEq, Eq, Debug, derive_more::Display, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
-#[allow(missing_docs)] // The variants document their fields.
+#[expect(missing_docs, reason = "the variants document their fields")]
 pub enum FsNotice {
     /// Changes from this machine could not be applied to the current version of `name`, and remain as a conflicting
     /// head.
@@ -119,7 +119,7 @@ pub struct VersionMark {
 
 /// How a user gets the files of an earlier version back.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs)] // The variants document their fields.
+#[expect(missing_docs, reason = "the variants document their fields")]
 pub enum RewriteUndo {
     /// Restore this `reference`. Two-way folders then sync the restored files.
     Restore { reference: String },

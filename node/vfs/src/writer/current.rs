@@ -229,8 +229,8 @@ impl Writer {
         self.names().list_ending_in(gap)
     }
 
-    /// Like [`list_names`](Self::list_names), but does not report an incomplete list. For readers that draw no conclusion from
-    /// the absence of another machine's name.
+    /// Like [`list_names`](Self::list_names), but does not report an incomplete list. For readers that draw no
+    /// conclusion from the absence of another machine's name.
     #[boxed]
     pub async fn known_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         self.names().await_first_names().await;

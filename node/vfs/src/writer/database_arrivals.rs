@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// How long a file waits for its log to arrive.
-const LOG_WAIT: Duration = Duration::from_secs(300);
+const LOG_WAIT: Duration = Duration::from_mins(5);
 /// How long a log waits for its database, which may be a large upload.
-const DATABASE_WAIT: Duration = Duration::from_secs(3600);
+const DATABASE_WAIT: Duration = Duration::from_hours(1);
 /// Maximum number of unpaired files remembered, at about 200 bytes each. At the limit, the older half is evicted.
 const MAX_UNPAIRED: usize = 4096;
 

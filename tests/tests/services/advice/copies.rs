@@ -42,9 +42,9 @@ async fn a_gone_machine_whose_successor_has_its_label() {
 async fn a_machine_that_has_left() {
     let mut home = with_docs(4).await;
     // Repair waits for the full repair delay if a machine is locked out after being offline for more than an hour.
-    home.restart_with(NAS, |settings| settings.duty.repair_delay = Duration::from_secs(70 * 60)).await;
+    home.restart_with(NAS, |settings| settings.duty.repair_delay = Duration::from_mins(70)).await;
     home.machines.kill(PI).await;
-    sleep(Duration::from_secs(62 * 60)).await;
+    sleep(Duration::from_mins(62)).await;
     // Any change among its peers makes `nas` forget the stale handshake of `pi`.
     home.restart_with(DESK, |_| ()).await;
     run(&mut home, NAS, "network rotate --without pi --recovery-file ~/../data/recovery.txt").await;
@@ -104,7 +104,7 @@ async fn one_copy_of_names_that_need_quoting_and_of_unnamed_content() {
 #[tokio::test(start_paused = true)]
 async fn copies_that_another_machine_has_lowered() {
     let mut home = with_docs(3).await;
-    home.restart_with(NAS, |settings| settings.trash_period = Duration::from_secs(86_400)).await;
+    home.restart_with(NAS, |settings| settings.trash_period = Duration::from_hours(24)).await;
     run(&mut home, DESK, "copies docs 2").await;
     user(&mut home, NAS).cure(FindingKind::CopiesLowered).await;
 }
@@ -169,7 +169,7 @@ async fn with_archive() -> Household {
     let mut home = with_docs(3).await;
     let change = |settings: &mut p2p_node::Settings| {
         settings.archive = Some(true);
-        settings.trash_period = Duration::from_secs(30 * 86_400);
+        settings.trash_period = Duration::from_hours(30 * 24);
     };
     home.restart_with(PI, change).await;
     home

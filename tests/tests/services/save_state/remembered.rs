@@ -161,7 +161,7 @@ fn what_if_gives_the_last_report_of_an_offline_machine_with_its_age() {
         let mut home = with_docs(MachineRole::Full).await;
         arrange(&mut home, Doubt::Paused).await;
         switch_off(&mut home, DESK).await;
-        sleep(Duration::from_secs(60)).await;
+        sleep(Duration::from_mins(1)).await;
         let printed = try_run(&mut home, NAS, "what-if desk").await.expect("it answers");
         let report: WhatIfReport = serde_json::from_str(&printed).expect("a report");
         assert_eq!(report.unsaved[0].folders, ["docs"]);
@@ -180,7 +180,7 @@ fn a_backup_is_complete_as_of_the_oldest_unsaved_change_in_its_folders() {
         home.save(DESK, "notes", "notes").await;
         arrange(&mut home, Doubt::Paused).await;
         let paused_by = p2p_node::report::timestamp_now();
-        sleep(Duration::from_secs(600)).await;
+        sleep(Duration::from_mins(10)).await;
         assert!(!reports_success(&mut home, Command::BackupRun).await);
         let complete = home.on(DESK).status().await.backups[0].complete_as_of.clone().expect("a date");
         assert!(paused_by.cmp(&complete.parse().expect("a date")).is_ge(), "{complete}");

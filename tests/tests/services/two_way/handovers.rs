@@ -13,7 +13,7 @@ use crate::{
     machines::Machine,
 };
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// More versions than a name keeps regardless of their age.
 const LATER_VERSIONS: usize = 11;
 

@@ -40,7 +40,7 @@ async fn a_round_that_hangs_is_reported_until_it_goes_on() {
         let name = home.on(DESK).node.fs().writer().two_way("docs");
         let names_lock = name.begin(&TwoWayWishes { founds: true, ..TwoWayWishes::default() }).await.expect("a commit");
         home.sh(DESK, "put a 1; touch -d 2020-01-01 a");
-        sleep(Duration::from_secs(600)).await;
+        sleep(Duration::from_mins(10)).await;
         assert_ne!(home.on(DESK).status().await.folders[0].state, SyncState::Failed);
         home.until_docs_fail("no progress").await;
         if two_way {

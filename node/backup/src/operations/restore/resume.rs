@@ -1,7 +1,7 @@
 //! Records which parts of a snapshot a restore has already stored, so that an interrupted restore can resume.
 //!
-//! The resume file is the file `restores/SNAPSHOT` in the data directory. A part is reused only if the network still has
-//! all its chunks, so the file need not be synced, and a lost or torn line only costs time.
+//! The resume file is the file `restores/SNAPSHOT` in the data directory. A part is reused only if the network still
+//! has all its chunks, so the file need not be synced, and a lost or torn line only costs time.
 
 use std::{
     collections::HashMap,

@@ -30,7 +30,7 @@ use crate::copies::references::{ReferenceTable, UnreadableKey, UnreadableNote, s
 
 /// Running time for which a version must be unreadable before the user is told, capped at the grace period. It is long
 /// enough that a laptop being offline overnight is not reported.
-const PATIENCE: Duration = Duration::from_secs(86_400);
+const PATIENCE: Duration = Duration::from_hours(24);
 /// Interval at which the store is checked for missing manifest nodes. At most `MAX_WATCHED` nodes are checked; the
 /// others are retried when their backoff ends.
 const ARRIVAL_INTERVAL: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ use super::{Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::Pub
 const RANGES: usize = 1 + SnapshotSeries::ALL.len();
 /// How long a dropped version is remembered while its announcement is awaited. If gossip loses the announcement, the
 /// next catalogue sync delivers it.
-const PATIENCE: Duration = Duration::from_secs(900);
+const PATIENCE: Duration = Duration::from_mins(15);
 /// Maximum number of dropped versions that await an announcement: about 1 MiB, enough for the longest history and as
 /// many snapshots.
 const MAX_WAITING: usize = 2 * MAX_VERSIONS;

@@ -19,9 +19,9 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 /// bounds below. The pause is needed because an open dashboard requests the status every second.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(600);
+const MAX_PAUSE: Duration = Duration::from_mins(10);
 /// The age at which a result is too old to be trusted. The monitor's reviews refresh it before then.
-const MAX_AGE: Duration = Duration::from_secs(1800);
+const MAX_AGE: Duration = Duration::from_mins(30);
 
 /// The conditions under which a replica count was taken. Its result is valid only while they stay the same.
 #[derive(Clone, PartialEq, Debug)]

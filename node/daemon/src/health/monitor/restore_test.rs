@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How often the worker checks whether a restore test is due.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 impl LocalNode {
     /// Runs a restore test, which rebuilds randomly chosen files using only the other machines' copies. The result

@@ -43,10 +43,10 @@ use crate::{
 pub(super) const WORKER: &str = "monitor";
 /// The time after which the review worker counts as hung, and its last result is no longer trusted. Every wait within a
 /// review normally ends within seconds.
-const HANG_LIMIT: Duration = Duration::from_secs(120);
+const HANG_LIMIT: Duration = Duration::from_mins(2);
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
-const REVIEW_INTERVAL: Duration = Duration::from_secs(600);
+const REVIEW_INTERVAL: Duration = Duration::from_mins(10);
 /// Catalogue reads shorter than this are not throttled. Even a tiny catalogue can take this long to read while a write
 /// is being synced to disk.
 const FREE_READING: Duration = Duration::from_millis(20);

@@ -35,7 +35,7 @@ use crate::{DavCall, capabilities, properties::DavResource};
 /// The subdirectory of the data directory that holds the upload parts.
 const DIRECTORY: &str = "uploads";
 /// How long an upload waits for its next part.
-const IDLE_TIME: Duration = Duration::from_secs(24 * 3600);
+const IDLE_TIME: Duration = Duration::from_hours(24);
 /// Limits on the open uploads and parts of one login. Beyond them, a new upload evicts the login's least recently used
 /// upload, and a new part is refused. Each part takes about 300 bytes of memory.
 const MAX_UPLOADS: usize = 64;

@@ -33,7 +33,7 @@ use crate::thumbnails::missing_programs;
 
 /// Maximum number of cached folders. A folder of 100,000 files takes 15 MB.
 const MAX_OPEN: usize = 4;
-const IDLE_TIME: Duration = Duration::from_secs(120);
+const IDLE_TIME: Duration = Duration::from_mins(2);
 /// In a folder with at most this many entries, all root chunks are read up front, so that subfolders can be sorted
 /// before files.
 pub(crate) const MAX_GROUPED: usize = 5000;

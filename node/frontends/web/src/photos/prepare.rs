@@ -22,8 +22,8 @@ use crate::{preview_cache::has_space, thumbnails::thumbnail};
 
 /// A round starts after this long without changes, so that an upload has finished and been replicated. If the changes
 /// never stop, it starts after `MAX_DELAY`.
-const QUIET_TIME: Duration = Duration::from_secs(60);
-const MAX_DELAY: Duration = Duration::from_secs(3600);
+const QUIET_TIME: Duration = Duration::from_mins(1);
+const MAX_DELAY: Duration = Duration::from_hours(1);
 /// Smaller folders are skipped. They have few photos, whose thumbnails are quick to generate on demand.
 const MIN_FOLDER_BYTES: u64 = 8 << 20;
 /// Number of newest photos overall that get thumbnails, enough for several screens of the Photos view.

@@ -49,7 +49,7 @@ const MAX_UPLOADS: usize = 4096;
 const MAX_BATCH: usize = 1000;
 /// How long an idle upload is kept. This is long enough for a phone that is put away for a while, and far below the
 /// grace period of the upload's chunks.
-const IDLE_TIME: Duration = Duration::from_secs(30 * 60);
+const IDLE_TIME: Duration = Duration::from_mins(30);
 
 /// The description of an uploaded file, which the client repeats with each part.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

@@ -29,7 +29,7 @@ use crate::{
 
 /// Longest interval between saves of a file that is never closed, such as a log. Most file copies finish sooner, so
 /// other machines do not see them half-written.
-const MAX_WRITE_BACK: Duration = Duration::from_secs(600);
+const MAX_WRITE_BACK: Duration = Duration::from_mins(10);
 
 /// Removes `old`, which is at `path`, unless it has changed or is a directory with entries.
 pub(super) fn make_space(transaction: &mut Transaction, path: &[String], old: Option<&FsEntry>) {

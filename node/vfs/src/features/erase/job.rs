@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// Longest pause between rounds while an erasure is open. Nothing signals that a pin or a friend's delay has ended.
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How long a round waits for further changes, because revisions arrive in bursts.
 const SETTLING_TIME: Duration = Duration::from_millis(500);

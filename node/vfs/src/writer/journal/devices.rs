@@ -58,8 +58,8 @@ impl Writer {
         Some(Vec::from_iter(named).join(" or "))
     }
 
-    /// Returns the files of `tree` that a device replaces although it did not write them, as when two phones both upload
-    /// `IMG_0001.JPG`. The same applies to this machine's drive if the file may be a device's.
+    /// Returns the files of `tree` that a device replaces although it did not write them, as when two phones both
+    /// upload `IMG_0001.JPG`. The same applies to this machine's drive if the file may be a device's.
     pub(super) async fn replaced_by(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<ReplacedFiles> {
         let view = View::of(self.names(), tree.clone());
         let own = &self.shared.recent_puts;

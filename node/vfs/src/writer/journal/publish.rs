@@ -43,7 +43,7 @@ const MAX_BATCH: usize = 4096;
 /// Bounds of the exponential backoff after a failure. The minimum is also the delay while only placeholders are
 /// pending.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+const MAX_PAUSE: Duration = Duration::from_mins(1);
 
 /// Returns how many copies the writes to a name wait for. restic assumes that a finished backup has all its copies.
 fn journal_wait(version: &Publication) -> CopyWait {

@@ -40,7 +40,7 @@ use crate::{
 /// exhaust the counters.
 const MAX_COUNT_GAP: u64 = 1 << 32;
 /// Bounds of the delay before an unreadable version is retried. A machine connecting triggers a retry at once.
-const RETRY_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(60);
+const RETRY_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_mins(1);
 /// The retry delay as a multiple of the failed attempt's duration, clamped to `RETRY_PAUSE`. No save is sent during an
 /// attempt.
 const PAUSE_PER_ATTEMPT: u32 = 10;

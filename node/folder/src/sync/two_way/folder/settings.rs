@@ -53,8 +53,8 @@ pub(crate) async fn options_of(folder: &Path, is_two_way: bool) -> io::Result<Op
 pub(crate) struct FolderSettingsFile {
     pub(crate) now: FolderSettings,
     saved: FolderSettings,
-    /// A second copy of the held patterns, in the data directory. It survives the deletion of the folder's inventory, for
-    /// example by `git clean -x`.
+    /// A second copy of the held patterns, in the data directory. It survives the deletion of the folder's inventory,
+    /// for example by `git clean -x`.
     pub(crate) copy: Option<PatternMemoryFile>,
 }
 
