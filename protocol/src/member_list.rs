@@ -16,6 +16,7 @@ pub use self::note::{Departure, MembershipNote, SignedMembershipNote};
 use crate::{
     PeerId,
     fresh::{MAX_MEMBERS, MEMBER_TTL},
+    site::Location,
 };
 
 /// Maximum number of machines in the member list, equal to the maximum number of quorum members.
@@ -45,6 +46,10 @@ pub struct PeerReportSummary {
     pub has_backups: bool,
     /// The machine's trash period in seconds.
     pub trash_seconds: u64,
+    /// Whether the machine is often off for hours, like a laptop.
+    pub sleeps: bool,
+    /// Where the machine is.
+    pub location: Location,
 }
 
 /// What is known of one machine.
@@ -60,6 +65,13 @@ pub struct MemberEntry {
     /// handshake with this node.
     greeted_storing: Option<bool>,
     peer_report: Option<PeerReportSummary>,
+}
+
+impl MemberEntry {
+    /// Returns what the machine's latest status report says, if one is known.
+    pub fn peer_report(&self) -> Option<&PeerReportSummary> {
+        self.peer_report.as_ref()
+    }
 }
 
 /// The other machines in the network, and the latest membership note about each machine, including this node.

@@ -17,6 +17,7 @@ use p2p_protocol::{
     member_list::{Departure, MemberList, MembershipNote, PeerReportSummary, SignedMembershipNote},
     replication::{RepairConfig, RepairInput},
     rng::SeededRng,
+    site::Location,
 };
 
 use crate::{
@@ -35,8 +36,14 @@ const DAYS_PER_REPLACEMENT: u32 = 9;
 /// than garbage collection waits for an offline peer.
 const DAYS_PER_SWITCH: u32 = 3;
 const BUILD_DAYS: usize = 30;
-const CONTAINER: PeerReportSummary =
-    PeerReportSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: 0 };
+const CONTAINER: PeerReportSummary = PeerReportSummary {
+    stores: false,
+    has_duties: true,
+    has_backups: false,
+    trash_seconds: 0,
+    sleeps: false,
+    location: Location::UNKNOWN,
+};
 const SERVER: PeerReportSummary = PeerReportSummary { stores: true, has_duties: false, ..CONTAINER };
 
 /// Sizes of the data structures at the end of one day. Each count is the maximum over all running machines.

@@ -10,8 +10,14 @@ use crate::{
 
 const DAY: u64 = 86_400;
 const NOW: u64 = 20_000 * DAY;
-const IDLE: PeerReportSummary =
-    PeerReportSummary { stores: false, has_duties: false, has_backups: false, trash_seconds: DAY };
+const IDLE: PeerReportSummary = PeerReportSummary {
+    stores: false,
+    has_duties: false,
+    has_backups: false,
+    trash_seconds: DAY,
+    sleeps: false,
+    location: Location::UNKNOWN,
+};
 const SERVER: PeerReportSummary = PeerReportSummary { stores: true, ..IDLE };
 const LAPTOP: PeerReportSummary = PeerReportSummary { has_duties: true, ..IDLE };
 

@@ -6,11 +6,13 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use p2p_node::{
     Settings,
     api::commands::{add::AddRequest, drain::DrainRequest, what_if::WhatIfRequest},
+    cluster::date::since_epoch,
     daemon::health::FindingKind,
     folder::sync::flush_watches,
     net::simulated::LinkProfile,
     report::{SiteReport, rfc3339_in},
     settings::MachineRole,
+    util::worker::WorkerFault,
 };
 use p2p_tests::{nodes::follower::Follower, process::tree::incompressible_text};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -32,19 +34,51 @@ fn set_site(settings: &mut Settings, site: &str) {
 
 impl Household {
     /// Starts `at_home` machines at `home`, and then `far` ones at `cottage`.
-    async fn with_cottage(at_home: usize, far: usize) -> Self {
+    pub async fn with_cottage(at_home: usize, far: usize) -> Self {
+        Self::with_cottage_and_monitors(at_home, far, true).await
+    }
+
+    /// Unless `is_monitored`, no monitor reviews anything once there are two sites.
+    async fn with_cottage_and_monitors(at_home: usize, far: usize, is_monitored: bool) -> Self {
         let mut home = Self::found_with(at_home, |settings| set_site(settings, "home")).await;
         let like = home.machines.settings(NAS).clone();
-        for _ in 0..far {
+        if !is_monitored {
+            home.stop_monitors(0..at_home);
+        }
+        for machine in at_home..at_home + far {
             let configure = |settings: &mut Settings| {
                 settings.duty = like.duty;
                 settings.trash_period = like.trash_period;
                 set_site(settings, "Cottage");
             };
             home.machines.add(Some(NAS), configure).await;
+            if !is_monitored {
+                home.stop_monitors(machine..machine + 1);
+            }
         }
-        home.settled().await;
+        home.wait_until_calm(is_monitored).await;
         home
+    }
+
+    /// A machine whose monitor hangs never counts as settled.
+    async fn wait_until_calm(&self, is_monitored: bool) {
+        if is_monitored { self.settled().await } else { sleep(REPAIR_DELAY).await }
+    }
+
+    async fn make_light(&mut self, machine: Machine, is_monitored: bool) {
+        self.machines.kill(machine).await;
+        self.machines.settings(machine).role = MachineRole::Light;
+        self.machines.start(machine).await;
+        if !is_monitored {
+            self.stop_monitors(machine..machine + 1);
+        }
+        self.wait_until_calm(is_monitored).await;
+    }
+
+    fn stop_monitors(&self, machines: Range<Machine>) {
+        for machine in machines {
+            self.on(machine).node.services().workers.set_fault("monitor", Some(WorkerFault::Hang));
+        }
     }
 
     async fn site(&self, machine: Machine, name: &str) -> Option<SiteReport> {
@@ -100,7 +134,7 @@ impl Household {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_for_sites_outlasts_twenty_machines_although_a_far_one_is_full() {
-    let mut home = Household::with_cottage(20, 2).await;
+    let mut home = Household::with_cottage_and_monitors(20, 2, false).await;
     home.machines.set_full(21, true);
     home.write_album(NAS, "photos", "photo", 1000);
     home.add(NAS, "photos", json!({ "name": "photos", "wait_sites": true })).await;
@@ -154,12 +188,14 @@ async fn far_machines_that_run_short_of_space_keep_the_last_far_copies() {
 
 #[tokio::test(start_paused = true)]
 async fn add_on_a_light_laptop_waits_for_the_far_machine_if_home_has_only_one() {
-    let mut home = Household::with_cottage(2, 1).await;
-    home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
-    home.write_album(DESK, "photos", "photo", 10_000);
-    home.add(DESK, "photos", json!({ "name": "photos" })).await;
-    home.burn(NAS..PI).await;
-    home.assert_album(PI, "photos", "photo", 10_000).await;
+    for is_monitored in [true, false] {
+        let mut home = Household::with_cottage_and_monitors(2, 1, is_monitored).await;
+        home.make_light(DESK, is_monitored).await;
+        home.write_album(DESK, "photos", "photo", 10_000);
+        home.add(DESK, "photos", json!({ "name": "photos" })).await;
+        home.burn(NAS..PI).await;
+        home.assert_album(PI, "photos", "photo", 10_000).await;
+    }
 }
 
 /// Burns the house while the far machine has the first version of `photos`, and only a part of the second.
@@ -369,16 +405,53 @@ fn site_and_archive_are_not_complete_as_of_a_time_after_a_save_that_they_lack() 
 
 #[tokio::test(start_paused = true)]
 async fn only_machine_of_a_site_keeps_its_copies_when_it_becomes_light() {
-    for (machine, at_home, far) in [(LAPTOP, 3, 1), (NAS, 1, 3)] {
-        let mut home = Household::with_cottage(at_home, far).await;
+    let table = [(LAPTOP, 3, 1, true), (NAS, 1, 3, true), (LAPTOP, 3, 1, false), (NAS, 1, 3, false)];
+    for (machine, at_home, far, is_monitored) in table {
+        let mut home = Household::with_cottage_and_monitors(at_home, far, is_monitored).await;
         home.write_album(machine, "photos", "photo", 1000);
         home.add(machine, "photos", json!({ "name": "photos", "wait_sites": true })).await;
-        home.wait_until_home_can_be_lost().await;
-        home.restart_with(machine, |settings| settings.role = MachineRole::Light).await;
+        if is_monitored {
+            home.wait_until_home_can_be_lost().await;
+        } else {
+            sleep(REPAIR_DELAY).await;
+        }
+        home.make_light(machine, is_monitored).await;
         home.add(machine, "photos", json!({ "name": "again" })).await;
         sleep(3 * REPAIR_DELAY).await;
         let kept = home.machines.store(machine).scan(None, 1000).expect("an open store").len();
         assert!(kept > FILES, "machine {machine} has kept {kept} chunks");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomer_without_a_monitor_knows_of_a_site_that_is_offline() {
+    let mut home = Household::with_cottage_and_monitors(2, 1, false).await;
+    home.machines.kill(PI).await;
+    home.machines.add(Some(NAS), |settings| set_site(settings, "home")).await;
+    home.stop_monitors(LAPTOP..LAPTOP + 1);
+    until("it knows of the cottage", async || home.on(LAPTOP).node.services().locate.has_other_site()).await;
+}
+
+#[test]
+fn repair_without_a_monitor_waits_only_for_a_machine_that_sleeps() {
+    for (nights, is_replaced) in [(0, true), (2, false)] {
+        with_date(async |date| {
+            let mut home = Household::found(4).await;
+            home.stop_monitors(NAS..LAPTOP);
+            for _ in 0..nights {
+                home.machines.kill(LAPTOP).await;
+                date.set(since_epoch() + Duration::from_hours(12));
+                home.machines.start(LAPTOP).await;
+                home.wait_until_calm(false).await;
+            }
+            home.write_album(NAS, "photos", "photo", 1000);
+            home.add(NAS, "photos", json!({ "name": "photos" })).await;
+            sleep(REPAIR_DELAY).await;
+            let before = home.stored(DESK).await.len();
+            home.machines.kill(LAPTOP).await;
+            sleep(3 * REPAIR_DELAY).await;
+            assert_eq!(home.stored(DESK).await.len() > before, is_replaced, "after {nights} nights");
+        });
     }
 }
 

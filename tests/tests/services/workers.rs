@@ -56,6 +56,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("outbox", DESK, "handing its copies over to other machines"),
     ("confirming saves", NAS, "confirming that its changes have reached other machines"),
     ("numbers of copies", NAS, "applying copy counts"),
+    ("absent members", NAS, "keeping track of offline machines"),
     ("archive periods", NAS, "freeing expired versions in the archive"),
     ("backup", NAS, "writing the backup usb"),
     ("monitor", NAS, "monitoring for problems"),

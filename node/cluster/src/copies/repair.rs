@@ -290,7 +290,7 @@ impl RepairService {
     }
 
     /// Sets which storing peers are laptops, and how long each has been offline.
-    pub fn set_sleepers(&self, sleepers: BTreeMap<PeerId, Duration>) {
+    pub(crate) fn set_sleepers(&self, sleepers: BTreeMap<PeerId, Duration>) {
         self.acquaintances.send_if_modified(|known| std::mem::replace(&mut known.sleepers, sleepers) != known.sleepers);
     }
 }

@@ -34,11 +34,8 @@ pub(super) fn has_stored_at_site(store: &Store) -> Result<bool, StoreError> {
 
 /// Records that this machine stores replicas in a network with sites, so that it still guards the spread of those
 /// replicas if it becomes a light machine.
-///
-/// # Errors
-/// Fails if the store fails.
 #[boxed]
-pub async fn note_stored_at_site(store: &Store) -> Result<(), StoreError> {
+pub(crate) async fn note_stored_at_site(store: &Store) -> Result<(), StoreError> {
     if !has_stored_at_site(store)? {
         HAS_STORED.put(store, HAS_STORED.prefix(), &true).await?;
     }

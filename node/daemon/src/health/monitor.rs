@@ -183,7 +183,7 @@ impl Monitor {
         record.others.follow(&mut member_list.current(), now);
         record.sites.note_start(&place, settings.trust_site);
         services.locate.restore_labels(record.others.labels());
-        record.share_locations(services);
+        member_list.notify();
         Arc::new(Self {
             path,
             unreadable,

@@ -14,8 +14,7 @@ use libp2p::identity::Keypair;
 use p2p_node_cluster::{
     copies::{
         archive::ArchiveRecords,
-        audit,
-        audit::AuditService,
+        audit::{self, AuditService},
         baseline::Baselines,
         copy_check::CopyCheck,
         fetch::{FetchPurpose, FetchService},
@@ -27,8 +26,11 @@ use p2p_node_cluster::{
         scrub::ScrubService,
         transfer::TransferService,
     },
-    maintenance::{copy_settings, departed_versions, leaving::LeavingService, trash},
-    names::{catalogue::Catalogue, catalogue_sync, catalogue_sync::CatalogueSyncService},
+    maintenance::{absent_members, copy_settings, departed_versions, leaving::LeavingService, trash},
+    names::{
+        catalogue::Catalogue,
+        catalogue_sync::{self, CatalogueSyncService},
+    },
 };
 use p2p_node_content::{
     archive::{ArchiveDeps, ArchiveService},
@@ -340,6 +342,7 @@ impl Services {
             trash::start(repair.clone(), trash_period, &top_tasks);
             departed_versions::start(repair.clone(), trash_period, &top_tasks);
         }
+        absent_members::start(repair.clone(), &network, &top_tasks);
         copy_settings::start(repair.clone(), trash_period, &top_tasks);
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));

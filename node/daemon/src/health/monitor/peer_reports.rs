@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use p2p_protocol::{
     Label, PeerId,
     member_list::{Departure, MemberList, MembershipNote, PeerReportSummary},
+    site::{ComputerId, Location},
 };
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +99,10 @@ impl PeerReport {
         let has_pins = !self.dates.pins.is_empty();
         let has_backups = !self.dates.backups.is_empty();
         let has_duties = has_pins || has_backups || !self.folders.is_empty() || !self.problems.is_empty();
-        PeerReportSummary { stores: self.stores, has_duties, has_backups, trash_seconds: self.trash_seconds }
+        let location =
+            Location { site: self.site.id(), computer: self.computer.as_deref().and_then(ComputerId::parse) };
+        let Self { stores, trash_seconds, sleeps, .. } = *self;
+        PeerReportSummary { stores, has_duties, has_backups, trash_seconds, sleeps, location }
     }
 }
 
@@ -140,12 +144,6 @@ impl PeerReports {
     ) -> impl Iterator<Item = (PeerId, &PeerReport)> {
         let chosen = self.0.iter().filter(move |(_, known)| wanted(&known.peer_report));
         chosen.filter_map(|(peer, known)| Some((peer.parse().ok()?, &*known.peer_report)))
-    }
-
-    /// Returns the storing machines that sleep (such as laptops), each with the time since it was last seen.
-    pub(super) fn sleepers(&self, now: u64) -> BTreeMap<PeerId, Duration> {
-        let laptops = self.by_peer().filter(|(_, known)| known.peer_report.sleeps && known.peer_report.stores);
-        laptops.map(|(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen)))).collect()
     }
 
     pub(super) fn labels(&self) -> BTreeMap<PeerId, Label> {

@@ -179,7 +179,6 @@ pub(super) fn start(node: &LocalNode) {
         saved_at: None,
     };
     reviewer.note_time(node.monitor());
-    name_sleepers(node);
     let facts = node.status().facts(None);
     reviewer.update_dates(node, &facts);
     reviewer.update_report(node, &facts, &judge(&facts, Voice::Label));
@@ -197,24 +196,6 @@ async fn until_unwritable(node: &LocalNode) {
             return;
         }
     }
-}
-
-/// Tells the repair loop which machines sleep or await an upgrade, so that it waits longer before replacing their
-/// copies.
-fn name_sleepers(node: &LocalNode) {
-    let monitor = node.monitor();
-    let now = monitor.now();
-    let table = node.services().network.peers().borrow().clone();
-    let mut sleepers = monitor.record().others.sleepers(now);
-    let member_list = monitor.member_list.lock();
-    for peer in table.incompatible.keys() {
-        if let Some(entry) = member_list.get(peer) {
-            sleepers.insert(*peer, Duration::from_secs(now.saturating_sub(entry.last_seen)));
-        }
-    }
-    sleepers.retain(|peer, _| member_list.stores(peer));
-    drop(member_list);
-    node.services().repair.set_sleepers(sleepers);
 }
 
 /// Sends a one-off message about the monitored machines that have left the network. No alert is opened, because the
@@ -299,8 +280,6 @@ impl Reviewer {
         let now = monitor.now();
         let mut record = monitor.record();
         let before = std::mem::replace(&mut record.awake, now);
-        // Reading the member list updates the last-seen times of the connected machines.
-        drop(monitor.member_list.current());
         if now > before + self.polled_at.elapsed().as_secs() + MIN_SLEEP {
             self.woke_at = Instant::now();
             self.review_at = Instant::now();
@@ -344,7 +323,6 @@ impl Reviewer {
         self.review_at = Instant::now() + REVIEW_INTERVAL;
         let monitor = node.monitor();
         report_departures(node);
-        name_sleepers(node);
         let mut check = None;
         let reading = async {
             if let Some(wait) = self.archives.review(node).await {

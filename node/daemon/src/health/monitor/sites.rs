@@ -11,11 +11,11 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::copies::{site_records::note_stored_at_site, transfer::FAR_RTT};
+use p2p_node_cluster::copies::transfer::FAR_RTT;
 use p2p_node_content::archive::ShortfallCounter;
 use p2p_protocol::{
     PeerId,
-    site::{ComputerId, Location, Site, SiteId, evidence::Completion},
+    site::{Site, SiteId, evidence::Completion},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -71,7 +71,7 @@ struct SiteBacklog {
 }
 
 impl SharedSiteStatus {
-    fn id(&self) -> Option<SiteId> {
+    pub(super) fn id(&self) -> Option<SiteId> {
         self.stays.then(|| self.name.id())
     }
 }
@@ -124,16 +124,6 @@ impl MonitorRecord {
         let catalogue = &services.catalogue;
         let reports = self.others.peer_reports();
         reports.filter(|(peer, _)| !catalogue.member_list().is_given_up(peer) && !catalogue.is_excluded(peer))
-    }
-
-    /// Tells the services where the storing members are, which they cannot learn from a machine that is offline.
-    pub(super) fn share_locations(&self, services: &Services) {
-        let location = |report: &PeerReport| Location {
-            site: report.site.id(),
-            computer: report.computer.as_deref().and_then(ComputerId::parse),
-        };
-        let storing = self.members(services).filter(|(_, report)| report.stores);
-        services.locate.set_reported_locations(storing.map(|(peer, report)| (peer, location(report))).collect());
     }
 }
 
@@ -223,13 +213,9 @@ impl SiteWatch {
     /// Refreshes this machine's completion, and returns the time until the next refresh is due.
     pub(super) async fn review(&mut self, node: &LocalNode) -> Option<Duration> {
         let services = node.services();
-        node.monitor().record().share_locations(services);
         let is_witness = services.store.takes_copies() && node.monitor().record().sites.own.stays;
         let mut is_settled = true;
         if is_witness && services.locate.has_other_site() {
-            if let Err(error) = note_stored_at_site(&services.store).await {
-                tracing::debug!(%error, "cannot record that this machine stores copies at its site");
-            }
             is_settled = self.review_own(node).await;
         } else {
             let own = &mut node.monitor().record().sites.own;

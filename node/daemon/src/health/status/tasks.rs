@@ -38,6 +38,7 @@ pub(super) fn task_report(worker: &WorkerSnapshot) -> TaskReport {
 /// use them.
 pub(crate) fn task_title(name: &str) -> Option<&'static str> {
     Some(match name {
+        "absent members" => "keeping track of offline machines",
         "alerts" => "sending alerts",
         "announcing roots" => "announcing files",
         "archive periods" => "freeing expired versions in the archive",
