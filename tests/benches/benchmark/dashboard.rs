@@ -83,9 +83,9 @@ pub fn run(setup: Setup, options: &DashboardOptions) {
         println!("{} HEIC photos of 12 megapixels and {megabytes:.1} MB", options.heics);
         report_heics(&browser, &mut network);
     }
-    if options.node > 0 {
-        make_library(&browser, &folder, options.node);
-        println!("{} tiny photos, in a folder for each month of 25 years", options.node);
+    if options.library > 0 {
+        make_library(&browser, &folder, options.library);
+        println!("{} tiny photos, in a folder for each month of 25 years", options.library);
         report_finding(&browser, &store(setup, &folder));
     }
     if options.files > 0 {

@@ -44,7 +44,7 @@ fn check_lookup(lookup: &Value, cid: &str, peers: &[String]) -> Result<(), Strin
     let mut nearest = peers.to_vec();
     nearest.sort_by_key(|peer| distance(&key, peer));
     nearest.truncate(20);
-    check(ids(&lookup["closest"]) == nearest, &format!("{lookup} has not found {nearest:?}"))
+    check(ids(&lookup["closest"]) == nearest, format!("{lookup} has not found {nearest:?}"))
 }
 
 /// Checks that each peer in the routing table of `node` is in the right bucket, and returns them all.
