@@ -20,6 +20,7 @@ pub mod dag;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod decoders;
 pub mod discovery;
+pub mod evidence;
 pub mod fetch;
 pub mod fresh;
 pub mod key;

@@ -47,7 +47,7 @@ pub fn is_global(ip: &IpAddr) -> bool {
 
 /// What shows that this node can be reached at an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Evidence {
+pub enum AddressEvidence {
     /// The address is public and on a local interface, with no NAT in between.
     OwnAddress,
     /// A member of a private network reported it. One such report is enough.
@@ -79,7 +79,7 @@ pub enum ReachabilityInput<A> {
         /// The local address that accepted the connection.
         local_ip: IpAddr,
         /// Why the address is believed.
-        evidence: Evidence,
+        evidence: AddressEvidence,
     },
     /// The router's port mappings were updated.
     PortsMapped {
@@ -152,7 +152,7 @@ struct ExternalAddress<A> {
     local_ip: IpAddr,
     without_nat: bool,
     /// The first evidence of the address; `None` for a router mapping.
-    reported_by: Option<Evidence>,
+    reported_by: Option<AddressEvidence>,
     confirmed: bool,
 }
 
@@ -195,7 +195,7 @@ impl<A: Clone + Eq> Reachability<A> {
         }
     }
 
-    fn on_reached(&mut self, address: A, local_ip: IpAddr, evidence: Evidence) {
+    fn on_reached(&mut self, address: A, local_ip: IpAddr, evidence: AddressEvidence) {
         let was_relaying = self.is_relaying();
         let advertised = match self.external.iter_mut().find(|known| known.address == address) {
             Some(known) if known.confirmed || known.reported_by == Some(evidence) => return,
@@ -205,11 +205,11 @@ impl<A: Clone + Eq> Reachability<A> {
                 advertised
             }
             None => {
-                let confirmed = !matches!(evidence, Evidence::Stranger(_));
+                let confirmed = !matches!(evidence, AddressEvidence::Stranger(_));
                 let inserted = self.insert_external(ExternalAddress {
                     address: address.clone(),
                     local_ip,
-                    without_nat: evidence == Evidence::OwnAddress,
+                    without_nat: evidence == AddressEvidence::OwnAddress,
                     reported_by: Some(evidence),
                     confirmed,
                 });
@@ -229,7 +229,8 @@ impl<A: Clone + Eq> Reachability<A> {
             if let Some(unconfirmed) = self.external.iter().position(|known| !known.is_advertised()) {
                 self.external.remove(unconfirmed);
             } else if reached.confirmed
-                && let Some(oldest) = self.external.iter().position(|known| known.reported_by == Some(Evidence::Member))
+                && let Some(oldest) =
+                    self.external.iter().position(|known| known.reported_by == Some(AddressEvidence::Member))
             {
                 // Nothing announces the end of a router's public address, and many change every night.
                 self.outputs.push_back(ReachabilityOutput::Withdraw(self.external.remove(oldest).address));
@@ -406,7 +407,7 @@ mod tests {
         let (mut reach, now, relay) = (Reachability::new(&peer()), Instant::now(), peer());
         let local_ip = parse_ip("100.101.1.1");
         for _ in 0..2 {
-            reach.handle(now, ReachabilityInput::Reached { address: 1, local_ip, evidence: Evidence::Member });
+            reach.handle(now, ReachabilityInput::Reached { address: 1, local_ip, evidence: AddressEvidence::Member });
         }
         assert_eq!(outputs(&mut reach), [ReachabilityOutput::Advertise(1), ReachabilityOutput::SetRelaying(true)]);
         reach.handle(now, ReachabilityInput::Connected { peer: relay, is_relay: true });
@@ -467,7 +468,10 @@ mod tests {
         let (mut reach, now) = (Reachability::new(&peer()), Instant::now());
         let own = parse_ip("198.51.100.1");
         for address in [1, 1, 2] {
-            reach.handle(now, ReachabilityInput::Reached { address, local_ip: own, evidence: Evidence::OwnAddress });
+            reach.handle(
+                now,
+                ReachabilityInput::Reached { address, local_ip: own, evidence: AddressEvidence::OwnAddress },
+            );
         }
         assert_eq!(
             outputs(&mut reach),
@@ -494,7 +498,7 @@ mod tests {
         let (mut reach, now, local_ip) = (Reachability::new(&peer()), Instant::now(), parse_ip("192.168.1.2"));
         for address in 0..=MAX_EXTERNAL_ADDRESSES as u8 {
             outputs(&mut reach);
-            reach.handle(now, ReachabilityInput::Reached { address, local_ip, evidence: Evidence::Member });
+            reach.handle(now, ReachabilityInput::Reached { address, local_ip, evidence: AddressEvidence::Member });
         }
         assert_eq!(outputs(&mut reach), [ReachabilityOutput::Withdraw(0), ReachabilityOutput::Advertise(8)]);
     }
@@ -506,7 +510,7 @@ mod tests {
         let mut report = |address, remote_ip| {
             reach.handle(
                 now,
-                ReachabilityInput::Reached { address, local_ip: inner, evidence: Evidence::Stranger(remote_ip) },
+                ReachabilityInput::Reached { address, local_ip: inner, evidence: AddressEvidence::Stranger(remote_ip) },
             );
             outputs(&mut reach)
         };
@@ -538,12 +542,20 @@ mod tests {
         // A flood of reports does not evict mapped addresses.
         (10..100).for_each(|address| {
             assert_eq!(
-                handle(ReachabilityInput::Reached { address, local_ip: to, evidence: Evidence::Stranger(remote_ip) }),
+                handle(ReachabilityInput::Reached {
+                    address,
+                    local_ip: to,
+                    evidence: AddressEvidence::Stranger(remote_ip)
+                }),
                 vec![]
             );
         });
         assert_eq!(
-            handle(ReachabilityInput::Reached { address: 1, local_ip: to, evidence: Evidence::Stranger(remote_ip) }),
+            handle(ReachabilityInput::Reached {
+                address: 1,
+                local_ip: to,
+                evidence: AddressEvidence::Stranger(remote_ip)
+            }),
             vec![ReachabilityOutput::SetRelaying(true)]
         );
         let closed = vec![ReachabilityOutput::Withdraw(1), ReachabilityOutput::SetRelaying(false)];

@@ -2,14 +2,13 @@
 
 mod errors;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use p2p_node_backup::{
     BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, FriendOptions, LinkOptions,
     NewBackup, PruneMode, PruneOutcome, RepositorySecrets, RestoralKind, RestoredName,
 };
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
-use p2p_node_vfs::{GapKind, SaveGap};
 use p2p_protocol::{admission::RecoveryCode, site::Site};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
@@ -17,8 +16,8 @@ use tokio::sync::watch::Sender;
 use self::errors::{advise, advise_if_vanished};
 use crate::{
     error::{Error, Result},
-    health::{Monitor, backup_lines, known_gaps, with_labels},
-    node::{LocalNode, Services},
+    health::{backup_lines, is_missed, known_gaps, with_labels},
+    node::LocalNode,
     report::{
         BackupAccess, BackupLine, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupVerifyReport, rfc3339,
     },
@@ -242,34 +241,6 @@ impl NodeBackups<'_> {
             None => Err(BackupError::Unknown(name.to_owned()).into()),
         }
     }
-}
-
-/// Returns whether a backup run would miss the unsaved changes in `gap`. A run publishes the journal first and then
-/// reads this machine's versions, so it does include journalled and unacknowledged changes.
-fn is_missed(gap: &SaveGap) -> bool {
-    match gap.kind {
-        GapKind::Changed | GapKind::Sending | GapKind::Blocked | GapKind::StuckJournal => true,
-        GapKind::Journal | GapKind::Unacknowledged => false,
-    }
-}
-
-/// Builds the [`BackupDeps::unsaved`](p2p_node_backup::BackupDeps::unsaved) callback, which lists the names whose
-/// changes a run would miss, each with the time since which it has been unsaved.
-pub(crate) fn unsaved_dates(
-    services: &Services,
-    monitor: Arc<Monitor>,
-) -> Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync> {
-    let fs = services.fs.clone();
-    let sync = services.sync.clone();
-    Box::new(move || {
-        let dates = monitor.dates().folders;
-        let dated = |gap: SaveGap| {
-            // The monitor records within seconds when a folder fell behind, and keeps that time across restarts.
-            let since = dates.get(&gap.name).copied().unwrap_or_else(|| monitor.now());
-            (gap.name, since)
-        };
-        known_gaps(&fs, &sync.list(), None).into_iter().filter(is_missed).map(dated).collect()
-    })
 }
 
 fn vanished_warning(spares: &[PathBuf]) -> Option<String> {

@@ -19,7 +19,7 @@ pub use self::{
     verdict::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
 };
 pub(crate) use self::{
-    monitor::{FORMATS, ask_any, backup_lines, start, tell_all},
+    monitor::{FORMATS, UnsavedChanges, ask_any, backup_lines, is_missed, start, tell_all},
     status::{known_gaps, with_labels},
     verdict::devices::{ClaimedName, DeviceFacts, DeviceShortage},
 };

@@ -77,15 +77,12 @@ use crate::{
     backups::NodeBackups,
     devices::{DeviceAccount, seen::SeenPruning},
     friends::NodeFriends,
-    health,
-    health::Monitor,
+    health::{self, Monitor, UnsavedChanges},
     https::HttpsCertificate,
-    identity,
-    identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
+    identity::{self, IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     report::LoginLine,
     settings::{DEFAULT_PORT, MachineRole, Settings},
-    shares,
-    shares::Shares,
+    shares::{self, Shares},
 };
 
 /// The port that was chosen when the default port was in use.
@@ -492,8 +489,11 @@ impl LocalNode {
         services
             .top_tasks
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
+        let own_changes = UnsavedChanges::new(&services, monitor.clone());
+        let all_changes = own_changes.clone();
         let backups = BackupService::start(BackupDeps {
-            unsaved: crate::backups::unsaved_dates(&services, monitor.clone()),
+            unsaved: Box::new(move || own_changes.own()),
+            horizon: Box::new(move || all_changes.horizon()),
             fs: services.fs.clone(),
             store: services.store.clone(),
             data_dir: settings.data_dir.clone(),

@@ -19,7 +19,7 @@ use libp2p::{
     swarm::ConnectionId,
 };
 use p2p_node_util::runner::Runner;
-use p2p_protocol::reachability::{Evidence, Reachability, ReachabilityInput, ReachabilityOutput, is_global};
+use p2p_protocol::reachability::{AddressEvidence, Reachability, ReachabilityInput, ReachabilityOutput, is_global};
 
 use super::{
     address, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker, port_mapping::PortMappings,
@@ -115,13 +115,13 @@ impl ReachabilityDriver {
                 local_ip,
                 evidence,
             };
-            let report = if self.is_private { Evidence::Member } else { Evidence::Stranger(remote_ip) };
+            let report = if self.is_private { AddressEvidence::Member } else { AddressEvidence::Stranger(remote_ip) };
             let local_ip = if local_ip.is_unspecified() { address::own_ip().unwrap_or(local_ip) } else { local_ip };
             let inputs: Vec<_> = match (&without_nat[..], to) {
                 ([], _) => public_ip.iter().map(|_| reached(&observed, local_ip, report)).collect(),
                 (without_nat, to) => without_nat
                     .iter()
-                    .map(|address| reached(address, to.unwrap_or(local_ip), Evidence::OwnAddress))
+                    .map(|address| reached(address, to.unwrap_or(local_ip), AddressEvidence::OwnAddress))
                     .collect(),
             };
             inputs.into_iter().for_each(|input| self.runner.handle(input));
@@ -137,7 +137,7 @@ impl ReachabilityDriver {
         let Some(local_ip) = address::ip(observed).filter(|ip| !is_global(ip)) else { return };
         let listener = swarm.listeners().find(|own| address::ip(own) == Some(local_ip) && !address::is_relayed(own));
         if let Some(address) = listener.filter(|_| !LocalNetwork::read().contains(local_ip)).cloned() {
-            self.runner.handle(ReachabilityInput::Reached { address, local_ip, evidence: Evidence::Member });
+            self.runner.handle(ReachabilityInput::Reached { address, local_ip, evidence: AddressEvidence::Member });
         }
     }
 
@@ -154,7 +154,7 @@ impl ReachabilityDriver {
             self.runner.handle(ReachabilityInput::Reached {
                 address: address::without_peer(address),
                 local_ip,
-                evidence: Evidence::OwnAddress,
+                evidence: AddressEvidence::OwnAddress,
             });
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     CatalogueLimits, EntryKey, EntrySubject, EntryVersions, Publication, PublicationId, PublisherClass,
-    RetainedVersion, SignedPublication, VersionKey, VersionOutcome, body,
+    RetainedVersion, Role, SignedPublication, VersionKey, VersionOutcome, body,
     quotas::{PublisherKey, PublisherQuotas},
     signed,
     table::{SubjectCursor, VersionRow, VersionTable},
@@ -308,6 +308,19 @@ impl CatalogueMap {
     pub fn all_with_root(&self, root: &Cid, stored: &impl SignedBytesSource) -> Vec<Publication> {
         let found = self.table.with_root(root).filter_map(|handle| self.read(handle, stored));
         found.filter(|publication| publication.root == *root).collect()
+    }
+
+    /// Returns whether another entry has a version with the root and the time of `version`, as after a rename.
+    pub fn has_twin(&self, version: &Publication, stored: &impl SignedBytesSource) -> bool {
+        /// Bounds the work if many names have equal content, such as empty files.
+        const MAX_READ: usize = 16;
+        let handles = Vec::from_iter(self.table.with_root(&version.root).take(MAX_READ));
+        let is_twin = |other: Publication| {
+            (other.root, other.time_milliseconds, other.role())
+                == (version.root, version.time_milliseconds, Role::Version)
+                && (other.publisher, &other.name) != (version.publisher, &version.name)
+        };
+        handles.len() > 1 && handles.into_iter().filter_map(|handle| self.read(handle, stored)).any(is_twin)
     }
 
     /// Returns all publishers' retained versions of a subject, including removals, in no order. A version whose bytes

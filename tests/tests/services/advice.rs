@@ -4,6 +4,7 @@
 mod backup_years;
 mod backups;
 mod buttons;
+mod completeness;
 mod copies;
 mod devices;
 mod disks;

@@ -11,6 +11,7 @@ use p2p_node_net::BandwidthLimiter;
 use p2p_node_store::Store;
 use p2p_node_util::worker::TaskGroup;
 use p2p_node_vfs::{Fs, FsEntry};
+use p2p_protocol::evidence::Horizon;
 
 use crate::{
     bridge::RuntimeBridge,
@@ -36,6 +37,8 @@ pub struct BackupDeps {
     /// Lists this machine's folders that have changes not yet saved in a version, each with the time of its oldest such
     /// change in Unix seconds.
     pub unsaved: Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
+    /// Returns the changes that are in no version yet, on any machine.
+    pub horizon: Box<dyn Fn() -> Horizon + Send + Sync>,
     pub tasks: TaskGroup,
 }
 

@@ -7,6 +7,7 @@ use std::{
 
 use p2p_node_util::{lock, progress::JobProgress};
 use p2p_node_vfs::Fs;
+use p2p_protocol::evidence::Horizon;
 use tokio::sync::watch::Sender;
 
 use super::{
@@ -34,6 +35,17 @@ pub(crate) struct ConfiguredBackup {
 impl ConfiguredBackup {
     pub(crate) fn ledger(&self) -> BackupLedger {
         lock(&self.ledger).clone()
+    }
+
+    /// Returns the names of the folders that the backup is limited to, or none if it has all.
+    pub(crate) fn chosen_names(&self) -> Vec<String> {
+        let names = Vec::from_iter(lock(&self.ledger).chosen_names.iter().cloned());
+        if names.is_empty() { self.settings.only.clone() } else { names }
+    }
+
+    /// Returns when the oldest save in `horizon` was made that belongs in this backup.
+    pub(crate) fn oldest_in(&self, horizon: &Horizon) -> Option<u64> {
+        horizon.oldest(&self.deps.fs.names().coverage(&self.chosen_names(), horizon))
     }
 
     /// Saves the backup's persistent state. A failed save is only logged, because a backup matters most when this

@@ -93,11 +93,11 @@ pub(crate) struct RecoverySalt {
 pub(crate) struct BackupLedger {
     /// The start time of the last run that finished.
     pub(crate) ran_at: Option<u64>,
-    /// The time up to which the backup is complete: the start of the last run that omitted no stored file, or the time
-    /// of the oldest change that was `unsaved` at that point.
+    /// The start of the last run that omitted no stored file, or the time of the oldest change that was `unsaved` at
+    /// that point. The backup counts as behind from this time on.
     pub(crate) complete_at: Option<u64>,
-    /// When the oldest version was saved that has arrived since the last complete run began. If a laptop brought it
-    /// home, that can be before `complete_at`.
+    /// The oldest save in any [horizon](p2p_protocol::evidence::Horizon) since the last complete run began. If a laptop
+    /// brought it home, that can be before `complete_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) missed_since: Option<u64>,
     /// The same for the latest run, which may not have finished.

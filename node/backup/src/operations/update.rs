@@ -25,7 +25,8 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// Brings the backup up to date. Damage found along the way is repaired immediately.
 pub(crate) fn update(job: &BackupJob) -> Result<RunOutcome> {
-    lock(&job.ledger).missed_by_run = None;
+    let missed = job.oldest_in(&(job.deps.horizon)());
+    lock(&job.ledger).missed_by_run = missed;
     take_left_suspects(job);
     let mut attempts = 1;
     loop {

@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use p2p_node_cluster::names::catalogue::VersionArrivals;
 use p2p_node_util::{
     lock,
     worker::{NextRound, ProgressGauge, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
 };
+use p2p_protocol::evidence::Horizon;
 use tokio::{
     sync::oneshot,
     task::spawn_blocking,
@@ -50,10 +50,7 @@ pub(super) fn start(backup: Arc<OwnBackup>) {
     let watcher = backup.clone();
     drop(tasks.task(async move {
         while watcher.ended.run_until_cancelled(arrivals.wait()).await.is_some() {
-            if watcher.note_arrivals(&arrivals) {
-                let backup = watcher.clone();
-                let _stopping = spawn_blocking(move || backup.save_ledger()).await;
-            }
+            watcher.note_missed(&arrivals.take());
         }
     }));
     tasks.drive(plan, BackupSchedule { backup, polls, was_unplugged: false, has_appeared: false });
@@ -114,19 +111,21 @@ impl Worker for BackupSchedule {
 }
 
 impl OwnBackup {
-    /// Records that the backup lacks the new versions, so that it is not called complete as of a later time. Returns
-    /// whether that has moved the time back, so that the ledger must be saved.
-    fn note_arrivals(&self, arrivals: &VersionArrivals) -> bool {
-        let mut ledger = lock(&self.ledger);
-        let is_chosen = |name: Option<&String>| {
-            self.settings.only.is_empty() || name.is_some_and(|name| ledger.chosen_names.contains(name))
+    /// Records that the backup may lack the saves in `horizon`, so that it is not called complete as of a later time.
+    pub(super) fn note_missed(self: &Arc<Self>, horizon: &Horizon) {
+        let Some(saved_at) = self.oldest_in(horizon) else { return };
+        let has_moved_back = {
+            let mut ledger = lock(&self.ledger);
+            let earliest = |known: Option<u64>| Some(known.map_or(saved_at, |known| known.min(saved_at)));
+            let before = ledger.missed_since;
+            ledger.missed_since = earliest(before);
+            ledger.missed_by_run = earliest(ledger.missed_by_run);
+            ledger.missed_since != before && ledger.missed_since < ledger.complete_at
         };
-        let Some(saved_at) = arrivals.take_oldest(is_chosen) else { return false };
-        let earliest = |known: Option<u64>| Some(known.map_or(saved_at, |known| known.min(saved_at)));
-        let before = ledger.missed_since;
-        ledger.missed_since = earliest(before);
-        ledger.missed_by_run = earliest(ledger.missed_by_run);
-        ledger.missed_since != before && ledger.missed_since < ledger.complete_at
+        if has_moved_back {
+            let backup = self.clone();
+            drop(self.deps.tasks.task(spawn_blocking(move || backup.save_ledger())));
+        }
     }
 
     fn has_failed(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use p2p_node_util::{lock, progress::JobProgress};
-use p2p_protocol::site::Site;
+use p2p_protocol::{evidence::Horizon, site::Site};
 
 use super::{
     BackupService,
@@ -91,6 +91,12 @@ impl BackupService {
         };
         backups.iter().map(standing).collect()
     }
+
+    /// Records that each backup may lack the saves in `horizon`, until a run begins without them.
+    pub fn note_missed(&self, horizon: &Horizon) {
+        let backups = Vec::from_iter(lock(&self.backups).values().flatten().cloned());
+        backups.iter().for_each(|backup| backup.note_missed(horizon));
+    }
 }
 
 impl OwnBackup {
@@ -129,6 +135,7 @@ impl OwnBackup {
             passing if partners.is_empty() => gone.or(passing),
             passing => passing,
         };
+        let only = self.chosen_names();
         let ledger = lock(&self.ledger);
         let target = self.settings.target.to_string();
         let is_overdue = |since: u64| ledger.ran_at > Some(since.saturating_add(MAX_UNCHECKED_SECONDS));
@@ -149,10 +156,7 @@ impl OwnBackup {
             needs_password: ledger.needs_password,
             unchecked: ledger.unchecked.clone().filter(|(since, _)| is_overdue(*since)).map(|(_, why)| why),
             lacks_snapshots: ledger.lacks_snapshots,
-            only: match ledger.chosen_names.is_empty() {
-                true => self.settings.only.clone(),
-                false => ledger.chosen_names.iter().cloned().collect(),
-            },
+            only,
             shares_disk: ledger.shares_disk,
             site: self.settings.site.clone(),
             is_nearby: ledger.is_nearby,

@@ -3,8 +3,9 @@
 //! Each [`review`] computes the [verdict](crate::health::verdict) and writes the findings about this machine into its
 //! [status report](peer_reports), which [`exchange`] sends to the peers. A review also raises or clears [`alerts`],
 //! whose messages are queued for [`delivery`], and decides whether the [`heartbeat`] is sent. [`replica_count`],
-//! [`dates`], [`archives`], [`sites`], [`backups`] and a weekly [`restore_test`] supply further facts. Only [`saver`]
-//! writes to the disk, and [`watchdog`] raises an alert if the reviews stop.
+//! [`dates`], [`archives`], [`sites`], [`backups`] and a weekly [`restore_test`] supply further facts, and the
+//! [`horizon`] limits their dates. Only [`saver`] writes to the disk, and [`watchdog`] raises an alert if the reviews
+//! stop.
 
 mod alerts;
 mod archives;
@@ -14,6 +15,7 @@ mod delivery;
 mod dismissals;
 mod exchange;
 mod heartbeat;
+mod horizon;
 mod peer_reports;
 mod replica_count;
 mod restore_test;
@@ -40,6 +42,7 @@ use tokio::sync::{Notify, watch};
 use self::{
     alerts::AlertLedger,
     archives::{ArchiveSighting, SharedArchiveStatus},
+    backups::BackupSighting,
     dates::FolderLag,
     peer_reports::PeerReports,
     replica_count::ReplicaCountState,
@@ -51,6 +54,7 @@ pub(crate) use self::{
     backups::backup_lines,
     dates::PeerReportDates,
     exchange::{ask_any, ask_for_report, ask_for_verdict, tell_all},
+    horizon::{UnsavedChanges, is_missed},
     peer_reports::PeerReport,
     replica_count::count_replicas,
     review::{refresh_own_report, tell_folders},
@@ -106,6 +110,9 @@ struct MonitorRecord {
     is_in_contact: bool,
     /// All archives, by peer id.
     archives: BTreeMap<String, ArchiveSighting>,
+    /// The backups of disconnected machines that may lack a save, by peer id and name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    backups: BTreeMap<String, BackupSighting>,
     sites: SiteRecord,
     alerts: AlertLedger,
     drill: Option<RestoreTestReport>,

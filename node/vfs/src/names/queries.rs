@@ -11,6 +11,7 @@ use p2p_node_util::{
 use p2p_protocol::{
     Cid, Codec, PeerId,
     catalogue::{Publication, SharedName, Timeline},
+    evidence::{Coverage, Horizon},
 };
 
 use super::Names;
@@ -174,6 +175,11 @@ impl Names {
     /// Subscribes to the versions that arrive from other machines.
     pub fn arrivals(&self) -> std::sync::Arc<p2p_node_cluster::names::catalogue::VersionArrivals> {
         self.deps.catalogue.arrivals()
+    }
+
+    /// Returns the coverage of a backup of the `chosen` folders, following their renames.
+    pub fn coverage(&self, chosen: &[String], horizon: &Horizon) -> Coverage {
+        self.deps.catalogue.coverage(chosen, horizon)
     }
 
     /// Returns this machine's id.

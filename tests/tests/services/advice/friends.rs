@@ -33,7 +33,7 @@ async fn assert_refused(home: &mut Household, line: &str, words: &str) {
 }
 
 /// Runs `friend add`, and returns the code.
-async fn offer(keeper: &mut Household, options: &str) -> String {
+pub(super) async fn offer(keeper: &mut Household, options: &str) -> String {
     text(&report(keeper, &format!("friend add neighbours {options}")).await["code"])
 }
 
@@ -42,7 +42,7 @@ fn recovery(home: &Household) -> String {
 }
 
 /// Adds the backup, waits for its first run, and returns its password.
-async fn back_up(owner: &mut Household, code: &str, options: &str) -> String {
+pub(super) async fn back_up(owner: &mut Household, code: &str, options: &str) -> String {
     let added = report(owner, &format!("backup add next-door {code} {} {options}", recovery(owner))).await;
     run(owner, NAS, "backup run next-door").await;
     sleep(MOMENT).await;

@@ -4,15 +4,19 @@
 //! are replayed from the log in order of arrival, omitting publications that have since been superseded.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
 use p2p_node_util::lock;
-use p2p_protocol::catalogue::Publication;
-use tokio::sync::{Notify, broadcast};
+use p2p_protocol::{catalogue::Publication, evidence::Horizon};
+use tokio::{
+    sync::{Notify, broadcast},
+    time::Instant,
+};
 
 use super::{
     Catalogue,
@@ -61,23 +65,33 @@ pub enum LiveChange {
     Dropped(Publication),
 }
 
+/// Longer than the catalogue sync that delivers both names of a renamed folder.
+const RECENT: Duration = Duration::from_mins(1);
+
 /// The versions that arrive from other machines. A late one shows that this machine's catalogue has been incomplete
 /// since the version was saved. Only one time is kept for each name, so a slow subscriber loses nothing in a burst.
 #[derive(Default, Debug)]
 pub struct VersionArrivals {
-    /// For each name, when the oldest of its new versions was saved, in Unix seconds. `None` is unnamed content.
-    oldest: Mutex<BTreeMap<Option<String>, u64>>,
+    horizon: Mutex<Horizon>,
+    /// The oldest save that has arrived lately, and when it arrived.
+    oldest_recent: Mutex<Option<(u64, Instant)>>,
     arrived: Notify,
 }
 
 impl VersionArrivals {
-    pub(super) fn note(&self, version: &Publication) {
-        let is_copy = !version.is_ordinary() || version.lineage.revision.is_some();
-        if version.is_content() && !is_copy {
-            let saved_at = version.time_milliseconds / 1000;
-            lock(&self.oldest).entry(version.name.clone()).and_modify(|at| *at = saved_at.min(*at)).or_insert(saved_at);
-            self.arrived.notify_one();
+    /// Notes a version. If it `has_twin` under another name, a rename has published it again with its old time, and it
+    /// is no new save. The twin may have arrived only just before it, though, under a name that a backup does not know.
+    pub(super) fn note(&self, version: &Publication, has_twin: bool) {
+        let saved_at = version.time_milliseconds / 1000;
+        let mut recent = lock(&self.oldest_recent);
+        if recent.is_none_or(|(oldest, at)| saved_at < oldest || at.elapsed() > RECENT) {
+            if has_twin {
+                return;
+            }
+            *recent = Some((saved_at, Instant::now()));
         }
+        lock(&self.horizon).note(version.name.as_deref(), saved_at);
+        self.arrived.notify_one();
     }
 
     /// Waits until a version has arrived since the last wait. Supports one waiter.
@@ -85,11 +99,9 @@ impl VersionArrivals {
         self.arrived.notified().await;
     }
 
-    /// Returns when the oldest version that has arrived since the last call was saved, in Unix seconds. Versions are
-    /// skipped unless `is_relevant` accepts their name.
-    pub fn take_oldest(&self, is_relevant: impl Fn(Option<&String>) -> bool) -> Option<u64> {
-        let oldest = std::mem::take(&mut *lock(&self.oldest));
-        oldest.into_iter().filter(|(name, _)| is_relevant(name.as_ref())).map(|(_, at)| at).min()
+    /// Returns the saves that have arrived since the last call.
+    pub fn take(&self) -> Horizon {
+        std::mem::take(&mut *lock(&self.horizon))
     }
 }
 

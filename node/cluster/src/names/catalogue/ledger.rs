@@ -16,7 +16,7 @@ use p2p_protocol::{
     PeerId,
     catalogue::{
         CatalogueLimits, CatalogueMap, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome, MergeReport,
-        Publication, PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
+        Publication, PublicationId, PublisherClass, Role, SignedBytesSource as _, SignedPublication, VersionKey,
     },
     reconcile::{Fingerprint, IdBound, IdRanges as _},
 };
@@ -591,9 +591,11 @@ impl Ledger {
         if outcome.is_accepted() {
             self.copy_rules.on_merged(publication);
         }
-        if outcome.is_accepted() && publication.publisher != self.local {
+        let is_version = publication.role() == Role::Version && publication.lineage.revision.is_none();
+        if outcome.is_accepted() && publication.publisher != self.local && is_version {
+            let has_twin = map.has_twin(publication, &self.lookup(pending));
             for subscriber in lock(&self.arrivals).iter().filter_map(Weak::upgrade) {
-                subscriber.note(publication);
+                subscriber.note(publication, has_twin);
             }
         }
         // A record of the same version is overwritten, so it needs no deletion.

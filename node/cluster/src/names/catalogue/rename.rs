@@ -4,7 +4,7 @@
 //! version is published first, so that an earlier version never appears current, either to another machine or after a
 //! crash.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use p2p_node_util::boxed;
 use p2p_protocol::{
@@ -13,6 +13,7 @@ use p2p_protocol::{
         ContentKind, EntrySubject, Lineage, MAX_VERSIONS, NamePolicy, NextVersion, Note, NoteKind, Publication,
         RoleMark, SnapshotSeries, Timeline, VersionParent, VersionTerms,
     },
+    evidence::{Coverage, Horizon},
 };
 
 use super::{Catalogue, CataloguePublisher, PublishError};
@@ -104,6 +105,39 @@ impl Catalogue {
         let note = self.latest_note(NoteKind::Renamed, line)?;
         let is_restored = line.heads().any(|head| head.continues(removal));
         (removal.stems_from(&note.root) && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
+    }
+
+    /// Returns `name` and the names that its folders were renamed to, directly or in several steps.
+    fn with_later_names(&self, name: &str) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        let mut pending = vec![name.to_owned()];
+        while let Some(name) = pending.pop() {
+            // The whole history is read only for a name that some machine has removed.
+            if names.insert(name.clone()) && !self.current_with_name(&name).iter().all(Publication::is_content) {
+                pending.extend(
+                    self.writable(&name)
+                        .timelines()
+                        .iter()
+                        .filter_map(|line| Some(self.latest_note(NoteKind::Renamed, line)?.label)),
+                );
+            }
+        }
+        names
+    }
+
+    /// Returns the coverage of a holder that keeps the `chosen` folders, or all if none is chosen. It includes the
+    /// former and later names under which `horizon` has those folders.
+    pub fn coverage(&self, chosen: &[String], horizon: &Horizon) -> Coverage {
+        if chosen.is_empty() {
+            return Coverage::All;
+        }
+        let mut names = BTreeSet::from_iter(chosen.iter().cloned());
+        let mut others = horizon.folders().filter(|name| !chosen.contains(name)).peekable();
+        if others.peek().is_some() {
+            let related = BTreeSet::from_iter(chosen.iter().flat_map(|name| self.with_later_names(name)));
+            names.extend(others.filter(|name| !self.with_later_names(name).is_disjoint(&related)).cloned());
+        }
+        Coverage::Only(names)
     }
 }
 

@@ -12,7 +12,11 @@ use std::{
 use futures::TryStreamExt as _;
 use p2p_node_cluster::names::{catalogue::Catalogue, catalogue_sync::CompletedCatalogueSync};
 use p2p_node_store::StoreError;
-use p2p_protocol::{PeerId, catalogue::Publication};
+use p2p_protocol::{
+    PeerId,
+    catalogue::Publication,
+    evidence::{Coverage, Evidence, Horizon, complete_as_of},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::broadcast::{self, error::TryRecvError},
@@ -20,7 +24,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{MonitorRecord, exchange::ask_for_drops};
+use super::{MonitorRecord, exchange::ask_for_drops, horizon::present};
 use crate::{
     node::LocalNode,
     report::{ArchiveReport, rfc3339_ago},
@@ -87,6 +91,11 @@ impl KnownArchive {
     fn complete_at(&self) -> Option<u64> {
         self.caught_up_at().map(|at| at.min(self.sighting.missed_since.unwrap_or(at)))
     }
+
+    fn evidence(&self) -> Evidence {
+        let catalogue = if self.is_connected { self.peer_report.catalogue } else { None };
+        Evidence { folders: Coverage::All, catalogue, at: self.complete_at() }
+    }
 }
 
 fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive> {
@@ -115,24 +124,38 @@ pub(crate) fn archive_peers(node: &LocalNode) -> BTreeSet<PeerId> {
     known_archives(node, &node.monitor().record()).iter().map(|archive| archive.peer).collect()
 }
 
+pub(super) fn archive_evidence(node: &LocalNode) -> Vec<(PeerId, Evidence)> {
+    known_archives(node, &node.monitor().record()).iter().map(|archive| (archive.peer, archive.evidence())).collect()
+}
+
+/// Moves the dates back, because the archives may lack the saves in `horizon`.
+pub(super) fn note_missed(node: &LocalNode, horizon: &Horizon) {
+    let Some(saved_at) = horizon.oldest(&Coverage::All) else { return };
+    let mut record = node.monitor().record();
+    for archive in known_archives(node, &record) {
+        // A connected archive hears of the save too, before it next reports that it is complete.
+        if !archive.is_connected || archive.caught_up_at() > Some(saved_at) {
+            let missed_since = &mut record.archives.entry(archive.peer.to_string()).or_default().missed_since;
+            *missed_since = Some(missed_since.map_or(saved_at, |at| at.min(saved_at)));
+        }
+    }
+}
+
 /// Returns the state of each archive. Causes no network traffic.
 pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let archives = known_archives(node, &node.monitor().record());
     let unpublished = node.fs().writer().unpublished();
-    let now = node.monitor().now();
+    let present = present(node);
+    let date = |at: u64| rfc3339_ago(Duration::from_secs(present.now.saturating_sub(at)));
     let report = |archive: KnownArchive| {
         let KnownArchive { peer, peer_report, sighting, .. } = archive;
         let has_all = archive.has_catalogue_of(node) && unpublished.writes == 0;
-        let is_current = has_all && archive.is_connected;
-        let date = |at: Option<u64>| {
-            let seconds = if is_current { 0 } else { now.saturating_sub(at?) };
-            Some(rfc3339_ago(Duration::from_secs(seconds)))
-        };
+        let evidence = archive.evidence();
         ArchiveReport {
             label: node.services().locate.display_name(&peer),
             peer_id: peer.to_string(),
-            complete_as_of: date(archive.complete_at()),
-            caught_up: date(archive.caught_up_at()),
+            complete_as_of: complete_as_of(&evidence, &present).map(date),
+            caught_up: if evidence.is_current(&present) { Some(present.now) } else { archive.caught_up_at() }.map(date),
             missing_bytes: if has_all {
                 0
             } else {
@@ -167,18 +190,6 @@ impl ArchiveWatch {
             informants: BTreeSet::new(),
             asked: BTreeMap::new(),
             estimate_at: Instant::now(),
-        }
-    }
-
-    /// Moves the dates back to `saved_at`, because the archives may lack a version that was saved then.
-    pub(super) fn note_arrival(node: &LocalNode, saved_at: u64) {
-        let mut record = node.monitor().record();
-        for archive in known_archives(node, &record) {
-            // A connected archive hears of the version too, before it next reports that it is complete.
-            if !archive.is_connected || archive.caught_up_at() > Some(saved_at) {
-                let missed_since = &mut record.archives.entry(archive.peer.to_string()).or_default().missed_since;
-                *missed_since = Some(missed_since.map_or(saved_at, |at| at.min(saved_at)));
-            }
         }
     }
 

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use p2p_node_content::pin::ResolvedPin;
+use p2p_node_vfs::GapKind;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    MonitorRecord, PeerReport, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS,
-};
+use super::{MonitorRecord, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS};
 use crate::{health::verdict::Facts, report::SyncState};
 
 /// A folder that is not up to date, and has not produced a complete version since the time `since`.
@@ -28,20 +27,6 @@ pub(crate) struct PeerReportDates {
     pub(super) archive: Option<SharedArchiveStatus>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) backups: BTreeMap<String, SharedBackupStatus>,
-}
-
-impl PeerReport {
-    /// Returns since when the machine has had changes in a synced folder that no other machine has.
-    pub(super) fn unsaved_since(&self) -> Option<u64> {
-        self.unsaved.iter().filter_map(|name| self.dates.folders.get(name)).min().copied()
-    }
-
-    /// Like [`unsaved_since`](Self::unsaved_since), but only for the folders that are being saved.
-    pub(super) fn uploading_since(&self) -> Option<u64> {
-        let saving = self.folders.iter().filter(|folder| folder.state == SyncState::Saving);
-        let unsaved = saving.map(|folder| &folder.name).filter(|name| self.unsaved.contains(name));
-        unsaved.filter_map(|name| self.dates.folders.get(name)).min().copied()
-    }
 }
 
 pub(super) fn pin_name(pin: &ResolvedPin) -> String {
@@ -66,6 +51,11 @@ impl MonitorRecord {
                 None => last_look,
             };
             lags.insert(folder.name.clone(), FolderLag { since: since.min(now), version: folder.version });
+        }
+        // A drive's writes that cannot be published are missing from every copy too.
+        for gap in facts.gaps.iter().filter(|gap| gap.kind == GapKind::StuckJournal) {
+            let since = self.lags.get(&gap.name).map_or(last_look, |lag| lag.since).min(now);
+            lags.entry(gap.name.clone()).or_insert(FolderLag { since, version: None });
         }
         self.lags = lags;
 

@@ -88,7 +88,9 @@ impl PeerReport {
     /// Removes folders, and then problems, until the report fits the size limit that peers enforce.
     pub(super) fn shorten(&mut self) {
         loop {
-            self.dates.folders.retain(|name, _| self.folders.iter().any(|folder| folder.name == *name));
+            let is_listed =
+                |name: &String| self.unsaved.contains(name) || self.folders.iter().any(|of| of.name == *name);
+            self.dates.folders.retain(|name, _| is_listed(name));
             if self.fits() || self.folders.pop().is_none() && self.problems.pop().is_none() {
                 return;
             }

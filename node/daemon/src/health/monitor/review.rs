@@ -18,7 +18,11 @@ use p2p_node_util::{
     rest::REST_INTERVAL,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
 };
-use p2p_protocol::{member_list::Departure, token_bucket::TokenBucket};
+use p2p_protocol::{
+    evidence::{Coverage, Horizon},
+    member_list::Departure,
+    token_bucket::TokenBucket,
+};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -27,8 +31,9 @@ use tokio::{
 use super::{
     Monitor, PeerReport, PeerReportDates,
     alerts::{AlertTimes, Trouble},
-    archives::ArchiveWatch,
-    backups::{backup_lines, own_backup_statuses},
+    archives::{self, ArchiveWatch},
+    backups::{self, backup_lines, own_backup_statuses},
+    horizon::present,
     peer_reports::MAX_REPORT_ROWS,
     sites::SiteWatch,
 };
@@ -253,6 +258,7 @@ impl Worker for Reviewer {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         self.note_time(node.monitor());
         self.note_arrivals(&node);
+        let unsaved = present(&node).horizon;
         self.archives.poll(&node);
         self.sites.poll(&node);
         let has_news = self.news.borrow_and_update().has_changed()
@@ -269,6 +275,9 @@ impl Worker for Reviewer {
                 node.monitor().save_soon();
             }
         }
+        // This comes last, because the round may have renewed a holder's evidence.
+        self.note_missed(&node, &unsaved);
+        node.backups().service.note_missed(&unsaved);
         self.signs = signs;
         node.monitor().reviewed.send_modify(|outcome| outcome.confirmed_at = Some(Instant::now()));
         Ok(NextRound::After(POLL_INTERVAL))
@@ -293,25 +302,22 @@ impl Reviewer {
         }
     }
 
-    /// Ensures that nothing is called complete as of a time after a save that has only just arrived, or that is still
-    /// being uploaded. The latter's version will be dated when the upload ends.
+    /// Notes the versions that have arrived since the last round. This machine's backups follow them on their own,
+    /// because a run may begin between two rounds.
     fn note_arrivals(&mut self, node: &LocalNode) {
-        let arrived = self.arrivals.take_oldest(|_| true);
-        let uploading = {
-            let record = node.monitor().record();
-            // The last report of a machine that went offline during an upload would hold the dates back indefinitely.
-            let peers = node.services().network.peers();
-            let is_connected = |peer| peers.borrow().peers.get(&peer).is_some_and(|row| row.connected);
-            let others = record.members(node.services()).filter(|(peer, _)| is_connected(*peer));
-            others.map(|(_, report)| report).chain([&record.own]).filter_map(PeerReport::uploading_since).min()
-        };
-        let Some(saved_at) = arrived.into_iter().chain(uploading).min() else { return };
-        self.sites.note_arrival(&mut node.monitor().record(), saved_at);
-        ArchiveWatch::note_arrival(node, saved_at);
+        let arrived = self.arrivals.take();
+        self.note_missed(node, &arrived);
         // A version arrives only once, so a restart must not bring the later dates back.
-        if arrived.is_some_and(|saved_at| self.last_look.is_none_or(|at| saved_at < at)) {
+        if arrived.oldest(&Coverage::All).is_some_and(|saved_at| self.last_look.is_none_or(|at| saved_at < at)) {
             node.monitor().save_soon();
         }
+    }
+
+    /// Ensures that the evidence gathered so far is never dated after a save in `horizon`.
+    fn note_missed(&mut self, node: &LocalNode, horizon: &Horizon) {
+        self.sites.note_missed(&mut node.monitor().record(), horizon);
+        archives::note_missed(node, horizon);
+        backups::note_missed(node, horizon);
     }
 
     fn review_within(&mut self, wait: Duration) {

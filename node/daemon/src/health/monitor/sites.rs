@@ -15,6 +15,7 @@ use p2p_node_cluster::copies::transfer::FAR_RTT;
 use p2p_node_content::archive::ShortfallCounter;
 use p2p_protocol::{
     PeerId,
+    evidence::{Coverage, Horizon},
     site::{Site, SiteId, evidence::Completion},
 };
 use serde::{Deserialize, Serialize};
@@ -152,8 +153,9 @@ impl SiteWatch {
         }
     }
 
-    /// Moves the dates back to `saved_at`, because the earlier catalogues lack a version that was saved then.
-    pub(super) fn note_arrival(&mut self, record: &mut MonitorRecord, saved_at: u64) {
+    /// Moves the dates back, because the catalogues seen so far lack the saves in `horizon`.
+    pub(super) fn note_missed(&mut self, record: &mut MonitorRecord, horizon: &Horizon) {
+        let Some(saved_at) = horizon.oldest(&Coverage::All) else { return };
         let sightings = record.sites.sightings.values_mut().map(|sighting| &mut sighting.at);
         for at in self.fingerprints.iter_mut().map(|(_, at)| at).chain(sightings) {
             *at = saved_at.min(*at);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::{AsyncWriteExt as _, StreamExt as _};
 use p2p_protocol::{
+    evidence::Coverage,
     reconcile::{IdSet, MIN_MESSAGE_BYTES, respond},
     wire::{session::SessionFrame as _, sync::CatalogueSyncFrame},
 };
@@ -67,9 +68,9 @@ async fn oldest_arrival_outlasts_a_burst_of_later_ones() {
         a.catalogue.ledger.receive(signed(3, NETWORK, version)).await;
     }
     a.catalogue.ledger.flushed().await.expect("it is on disk");
-    assert_eq!(all.take_oldest(|_| true), Some(1));
-    assert_eq!(all.take_oldest(|_| true), None);
-    assert_eq!(chosen.take_oldest(|name| name.is_some_and(|name| name == "7")), Some(7));
+    assert_eq!(all.take().oldest(&Coverage::All), Some(1));
+    assert_eq!(all.take().oldest(&Coverage::All), None);
+    assert_eq!(chosen.take().oldest(&Coverage::Only(["7".to_owned()].into())), Some(7));
 }
 
 #[tokio::test]
@@ -174,4 +175,23 @@ async fn each_difference_is_pulled_before_reconciling_further() {
     let none = CatalogueSyncFrame::Entries { answered: count as u16, entries: vec![] };
     stream.write_all(&none.encode(request)).await.expect("it is sent");
     assert_eq!(hostile::read_frame(&mut stream).await.0, 0x10);
+}
+
+#[tokio::test]
+async fn version_that_a_rename_repeats_arrives_only_beside_its_original() {
+    let fabric = SimulatedNetwork::sparse();
+    let a = node(&fabric, 1).await;
+    let receive = async |name: &str, number: u64| {
+        let version = publication(3, &number.to_string(), number);
+        let version =
+            Publication { name: Some(name.to_owned()), floor: 1, time_milliseconds: number * 1000, ..version };
+        a.catalogue.ledger.receive(signed(3, NETWORK, version)).await;
+    };
+    receive("docs", 1).await;
+    let arrivals = a.catalogue.arrivals();
+    receive("papers", 1).await;
+    assert_eq!(arrivals.take().oldest(&Coverage::All), None);
+    receive("papers", 2).await;
+    receive("docs", 2).await;
+    assert_eq!(arrivals.take().oldest(&Coverage::Only(["docs".to_owned()].into())), Some(2));
 }

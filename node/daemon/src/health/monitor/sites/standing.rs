@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use p2p_protocol::{
     PeerId,
+    evidence::{Coverage, Evidence, Present, complete_as_of},
     site::{
         Site,
         evidence::{Witness, covering_groups},
@@ -12,10 +13,15 @@ use p2p_protocol::{
 
 use super::SharedSiteStatus;
 use crate::{
-    health::monitor::{PeerReport, archive_reports, backup_lines},
+    health::monitor::{
+        PeerReport,
+        archives::archive_evidence,
+        backups::{KnownBackup, known_backups},
+        horizon::present,
+    },
     messages::listed,
     node::LocalNode,
-    report::{ArchiveReport, BackupLine, BackupState, SiteReport, rfc3339},
+    report::{BackupLine, BackupState, SiteReport, rfc3339},
     settings::units::{human_duration, human_size},
 };
 
@@ -31,8 +37,8 @@ struct SiteMachine {
     is_full: bool,
     /// When its completion last covered everything that this machine knew.
     sighted_at: Option<u64>,
-    /// Since when it has had changes in a synced folder that no other machine has.
-    unsaved_since: Option<u64>,
+    /// Its folders with changes that no other machine has, each with the time of the oldest.
+    unsaved: Vec<(String, u64)>,
 }
 
 impl SiteMachine {
@@ -45,21 +51,19 @@ impl SiteMachine {
     }
 }
 
-/// A time up to which everything has a copy outside a site. The better evidence is the greater.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct SiteEvidence {
+/// A claim that everything has a copy outside a site.
+struct OutsideCopy {
+    /// Whether it is recent enough for the site to be lost.
     is_current: bool,
-    /// RFC 3339 in whole seconds, which sorts by time.
-    as_of: Option<String>,
+    evidence: Evidence,
 }
 
 struct SiteFacts<'a> {
     node: &'a LocalNode,
     machines: Vec<SiteMachine>,
-    archives: Vec<ArchiveReport>,
-    backups: Vec<BackupLine>,
-    /// The fingerprint of the catalogue, unless this machine has writes that are not in it yet.
-    catalogue: Option<[u8; 16]>,
+    archives: Vec<(PeerId, Evidence)>,
+    backups: Vec<KnownBackup>,
+    present: Present,
 }
 
 fn machines(node: &LocalNode) -> Vec<SiteMachine> {
@@ -75,7 +79,7 @@ fn machines(node: &LocalNode) -> Vec<SiteMachine> {
             is_connected: peer == services.network.local() || table.peers.get(&peer).is_some_and(|row| row.connected),
             is_full: lacks_room || full.contains(&peer),
             sighted_at: record.sites.sightings.get(&peer.to_string()).map(|sighting| sighting.at),
-            unsaved_since: report.unsaved_since(),
+            unsaved: report.unsaved_folders().collect(),
         };
     let stores = services.store.takes_copies() && !services.repair.is_draining();
     let own =
@@ -98,7 +102,9 @@ pub(crate) fn site_reports(node: &LocalNode) -> Vec<SiteReport> {
     let facts = SiteFacts::of(node);
     let storing = facts.machines.iter().filter(|machine| machine.stores && machine.status.stays);
     let sites = storing.map(|machine| machine.status.name.clone());
-    let mut sites = Vec::from_iter(BTreeSet::from_iter(sites.chain(facts.backups.iter().filter_map(own_site))));
+    let mut sites = Vec::from_iter(BTreeSet::from_iter(
+        sites.chain(facts.backups.iter().filter_map(|backup| own_site(&backup.line))),
+    ));
     sites.sort_by_key(|site| *site != facts.machines[0].status.name);
     sites.iter().map(|site| facts.report(site)).collect()
 }
@@ -106,16 +112,16 @@ pub(crate) fn site_reports(node: &LocalNode) -> Vec<SiteReport> {
 /// Returns the name of a backup by which [`site_reports`] would say of each of `sites` that it can be lost.
 pub(crate) fn backup_surviving(node: &LocalNode, sites: &[Site]) -> Option<String> {
     let facts = SiteFacts::of(node);
-    let survives = |backup: &BackupLine, site: &Site| {
+    let survives = |backup: &KnownBackup, site: &Site| {
         facts.contradiction(site).is_none()
             && facts.last_seen(site).is_none()
-            && facts.backups_outside(site).any(|outside| outside == backup)
+            && facts.backups_outside(site).any(|outside| outside.line == backup.line)
     };
     let surviving = facts.backups.iter().find(|backup| {
-        facts.backup_evidence(backup).is_some_and(|evidence| evidence.is_current)
+        facts.copy_in_backup(backup).is_some_and(|copy| copy.is_current)
             && sites.iter().all(|site| survives(backup, site))
     });
-    surviving.filter(|_| !sites.is_empty() && node.membership().is_private()).map(|backup| backup.name.clone())
+    surviving.filter(|_| !sites.is_empty() && node.membership().is_private()).map(|backup| backup.line.name.clone())
 }
 
 fn own_site(backup: &BackupLine) -> Option<Site> {
@@ -124,47 +130,40 @@ fn own_site(backup: &BackupLine) -> Option<Site> {
 
 impl<'a> SiteFacts<'a> {
     fn of(node: &'a LocalNode) -> Self {
-        Self {
-            node,
-            machines: machines(node),
-            archives: archive_reports(node),
-            backups: backup_lines(node),
-            catalogue: (node.fs().writer().unpublished().writes == 0)
-                .then(|| node.services().catalogue.fingerprint().0),
-        }
+        let present = present(node);
+        let backups = known_backups(node, &present);
+        Self { node, machines: machines(node), archives: archive_evidence(node), backups, present }
     }
 
     fn report(&self, site: &Site) -> SiteReport {
-        let contradiction = self.contradiction(site);
-        let mut best = SiteEvidence::default();
-        if contradiction.is_none() {
-            best = self
-                .shares_evidence(site)
-                .chain(self.archives_evidence(site))
-                .chain(self.backups_outside(site).filter_map(|backup| self.backup_evidence(backup)))
-                .fold(best, Ord::max);
-        }
+        let members = self.machines.iter().filter(|machine| machine.status.name == *site);
+        // The changes on its offline machines would be lost with the site too.
+        let mut present = self.present.clone();
+        present.horizon.extend(members.clone().flat_map(|machine| machine.unsaved.clone()));
         // A site that is out of reach may have versions of which this machine has not heard.
         let last_seen = self.last_seen(site);
         if let Some(time) = last_seen {
-            best = SiteEvidence { is_current: false, as_of: best.as_of.min(Some(date(time))) };
+            present.horizon.note(None, time);
         }
+        let contradiction = self.contradiction(site);
+        let copies = self
+            .copies_in_shares(site)
+            .chain(self.copies_in_archives(site))
+            .chain(self.backups_outside(site).filter_map(|backup| self.copy_in_backup(backup)));
+        let best = copies.map(|copy| (copy.is_current, complete_as_of(&copy.evidence, &present))).max();
+        let (is_current, as_of) = if contradiction.is_none() { best.unwrap_or_default() } else { (false, None) };
+        let can_be_lost = is_current && last_seen.is_none();
         let outside = Vec::from_iter(self.machines.iter().filter(|machine| machine.is_outside(site)));
         let missing: u64 = outside.iter().filter_map(|machine| Some(machine.status.backlog?.bytes)).sum();
-        let members = self.machines.iter().filter(|machine| machine.status.name == *site);
-        // A change that is still being uploaded is in no version, so the evidence does not cover it.
-        if let Some(time) = members.clone().filter_map(|machine| machine.unsaved_since).min() {
-            best.as_of = best.as_of.min(Some(date(time)));
-        }
         let mut machines = Vec::from_iter(members.map(|machine| self.name(machine)));
         machines.sort();
         SiteReport {
             name: site.to_string(),
             machines,
-            can_be_lost: best.is_current,
-            as_of: best.as_of,
-            missing_bytes: if best.is_current { 0 } else { missing.max(1) },
-            problem: (!best.is_current).then(|| match (contradiction, last_seen) {
+            can_be_lost,
+            as_of: as_of.map(date),
+            missing_bytes: if can_be_lost { 0 } else { missing.max(1) },
+            problem: (!can_be_lost).then(|| match (contradiction, last_seen) {
                 (Some(contradiction), _) => contradiction,
                 (None, Some(_)) => format!("Losing {site} may lose its latest changes: no machine there is online."),
                 (None, None) => self.explain(site, &outside),
@@ -211,9 +210,8 @@ impl<'a> SiteFacts<'a> {
         ))
     }
 
-    /// Yields the evidence from the groups of machines that hold their assigned chunks.
-    fn shares_evidence(&self, site: &Site) -> impl Iterator<Item = SiteEvidence> {
-        let now = self.node.monitor().now();
+    /// Yields the copies in the groups of machines that hold their assigned chunks.
+    fn copies_in_shares(&self, site: &Site) -> impl Iterator<Item = OutsideCopy> {
         let storing = Vec::from_iter(self.machines.iter().filter(|machine| machine.stores));
         let witnesses = Vec::from_iter(storing.iter().filter(|machine| !machine.is_full).filter_map(|machine| {
             let (completion, _) = machine.status.completed.as_ref()?;
@@ -231,30 +229,40 @@ impl<'a> SiteFacts<'a> {
             let catalogues = BTreeSet::from_iter(members().map(|machine| machine.completed_catalogue()));
             let earlier = members().map(|machine| machine.sighted_at).min().flatten();
             let earlier = earlier.filter(|_| full.is_empty() && catalogues.len() == 1);
-            found.push(SiteEvidence { is_current, as_of: if is_current { Some(now) } else { earlier }.map(date) });
+            let catalogue = if is_current { self.present.catalogue } else { None };
+            found.push(OutsideCopy {
+                is_current,
+                evidence: Evidence { folders: Coverage::All, catalogue, at: earlier },
+            });
         }
         // A site that only keeps a backup has nothing that the machines lack.
         if !storing.is_empty() && storing.iter().all(|machine| machine.status.name != *site) {
-            found.push(SiteEvidence { is_current: true, as_of: Some(date(now)) });
+            found.push(OutsideCopy {
+                is_current: true,
+                evidence: Evidence { at: Some(self.present.now), ..Evidence::default() },
+            });
         }
         found.into_iter()
     }
 
     fn is_up_to_date(&self, machine: &SiteMachine) -> bool {
         let catalogue = machine.completed_catalogue();
-        machine.is_connected && machine.status.backlog.is_none() && catalogue.is_some() && catalogue == self.catalogue
+        machine.is_connected
+            && machine.status.backlog.is_none()
+            && catalogue.is_some()
+            && catalogue == self.present.catalogue
     }
 
-    fn archives_evidence(&self, site: &Site) -> impl Iterator<Item = SiteEvidence> {
-        self.archives.iter().filter_map(move |archive| {
-            let machine = self.find(&archive.peer_id).filter(|machine| machine.is_outside(site))?;
-            let is_current = archive.missing_bytes == 0 && machine.is_connected && !machine.is_full;
-            Some(SiteEvidence { is_current, as_of: Some(archive.complete_as_of.clone()?) })
+    fn copies_in_archives(&self, site: &Site) -> impl Iterator<Item = OutsideCopy> {
+        self.archives.iter().filter_map(move |(peer, evidence)| {
+            let machine = self.machines.iter().find(|machine| machine.peer == *peer && machine.is_outside(site))?;
+            let is_current = evidence.is_current(&self.present) && !machine.is_full;
+            Some(OutsideCopy { is_current, evidence: evidence.clone() })
         })
     }
 
-    fn backups_outside(&self, site: &Site) -> impl Iterator<Item = &BackupLine> {
-        self.backups.iter().filter(move |backup| {
+    fn backups_outside(&self, site: &Site) -> impl Iterator<Item = &KnownBackup> {
+        self.backups.iter().filter(move |KnownBackup { line: backup, .. }| {
             let writer = self.find(&backup.peer_id).filter(|writer| writer.status.stays);
             own_site(backup).or_else(|| Some(writer?.status.name.clone())).is_some_and(|other| other != *site)
         })
@@ -267,11 +275,10 @@ impl<'a> SiteFacts<'a> {
             && self.find(&backup.peer_id).is_none_or(|writer| !writer.status.is_trusted && !writer.status.has_battery)
     }
 
-    fn backup_evidence(&self, backup: &BackupLine) -> Option<SiteEvidence> {
-        let is_whole = matches!(backup.state, BackupState::Ok | BackupState::Behind) && backup.left_out.is_empty();
-        let as_of =
-            backup.complete_as_of.clone().filter(|_| is_whole && !backup.shares_disk && !self.is_doubted(backup))?;
-        Some(SiteEvidence { is_current: backup.state == BackupState::Ok, as_of: Some(as_of) })
+    fn copy_in_backup(&self, KnownBackup { line, evidence }: &KnownBackup) -> Option<OutsideCopy> {
+        let is_whole = matches!(line.state, BackupState::Ok | BackupState::Behind) && line.left_out.is_empty();
+        let counts = is_whole && evidence.at.is_some() && !line.shares_disk && !self.is_doubted(line);
+        counts.then(|| OutsideCopy { is_current: line.state == BackupState::Ok, evidence: evidence.clone() })
     }
 
     /// Explains why nothing `outside` the site is known to have everything.
@@ -288,7 +295,7 @@ impl<'a> SiteFacts<'a> {
         let backlogs = Vec::from_iter(outside.iter().filter_map(|machine| machine.status.backlog));
         let with_space = outside.iter().any(|machine| !machine.is_full);
         let (certainty, reason) = if outside.is_empty() {
-            match self.backups_outside(site).next() {
+            match self.backups_outside(site).next().map(|backup| &backup.line) {
                 Some(backup @ BackupLine { name, label, .. }) if self.is_doubted(backup) => (
                     "may",
                     format!(
