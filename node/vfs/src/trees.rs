@@ -9,10 +9,10 @@ pub(crate) mod diff;
 pub(crate) mod draft;
 mod edit;
 mod file_bytes;
+mod former_paths;
 mod kept_uses;
 mod losses;
 mod modes;
-mod moves;
 mod nodes;
 pub(crate) mod paths;
 mod store;
@@ -31,8 +31,8 @@ pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
     diff::{TreeComparer, diff, roots, take_moves, take_moves_by},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
+    former_paths::PathMoves,
     modes::recorded_modes,
-    moves::PathMoves,
     paths::check_new_path,
     store::{confirm_root, submit_all},
 };

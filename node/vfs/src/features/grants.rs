@@ -1,4 +1,4 @@
-//! Follows the file or folder of a grant.
+//! Follows the file or folder of a *grant*, which is a share link or a folder of a limited login, through new versions.
 
 pub(crate) mod review;
 pub(crate) mod trail;

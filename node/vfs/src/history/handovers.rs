@@ -2,10 +2,13 @@
 //! content, because its writer may never notice the loss, as when an editor saves over a change that has just arrived.
 //!
 //! A two-way state names the writer of each entry. Any other name has only the publishers of its versions. Where the
-//! writer is uncertain, the content is kept.
+//! writer is uncertain, the content is kept. That is so if the versions in between are already pruned, and for an add
+//! or a sync of a name that a device has written to. Before a device or the drive replaces a file of such a name that
+//! it has not [recently written](crate::writer::journal::devices), a snapshot is taken.
 //!
-//! One busy file can fill a catalogue entry within hours. The trash then also keeps what a writer has replaced in the
-//! other files, which would otherwise be pruned long before it is a day old.
+//! One busy file can fill a catalogue entry of 1,024 versions within hours. When it is three quarters full, the trash
+//! also keeps what a writer or a command has replaced in the other files, which would otherwise be pruned long before
+//! it is a day old.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

@@ -1,9 +1,9 @@
 //! Keeps an SQLite database together with its log files, whichever frontend moves, replaces or reads it.
 //!
 //! `NAME-wal` holds the latest transactions of `NAME`, and `NAME-journal` rolls back an unfinished one. SQLite applies
-//! them to whatever file it finds under that name, so a log must never be left beside a different database. [`edits`]
-//! extends the edits of a database to its logs, [`arrivals`] pairs files that a frontend uploads separately,
-//! [`references`] finds the logs for a reader, and [`whole`] applies them for a reader that takes only one file.
+//! them to whatever file it finds under that name, so a log must never be left beside a different database. This module
+//! finds the logs for a reader. The writer [extends edits](crate::writer::database_edits) to them, and
+//! [pairs](crate::writer::database_arrivals) the files that a frontend uploads separately.
 //!
 //! The mount is exempt. SQLite itself creates and removes these files there, and must see the behaviour of a normal
 //! disk.

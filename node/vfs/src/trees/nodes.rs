@@ -1,4 +1,4 @@
-//! Opens the nodes of stored trees, and tells lost nodes from those that are only unavailable.
+//! Opens the nodes and the keys of stored trees, and tells lost nodes from those that are only unavailable.
 
 use p2p_node_cluster::copies::{
     attendance::Attendance,

@@ -2,9 +2,12 @@
 
 use p2p_node_content::{inspect::MAX_PATH_BYTES, scanner};
 use p2p_node_util::plain_text::composed;
-use p2p_protocol::{catalogue::MAX_NAME_BYTES, dag::check_new_name, two_way::copy_name::split_extension};
+use p2p_protocol::{dag::check_new_name, two_way::copy_name::split_extension};
 
 use crate::{Result, error::FsError};
+
+/// The longest name that common disks accept.
+const MAX_NAME_BYTES: usize = 255;
 
 /// Path components below the root of a name.
 pub type TreePath = Vec<String>;

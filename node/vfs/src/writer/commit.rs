@@ -21,7 +21,11 @@ pub(crate) use self::{
     edits::{CommandOrigin, EditSource, QueuedEdits},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use super::{Writer, hooks::{ComingCommit, FinishedCommit, PublishStep, ReplacedFiles, RetentionRule}, receipt::Receipt};
+use super::{
+    Writer,
+    hooks::{ComingCommit, FinishedCommit, PublishStep, ReplacedFiles, RetentionRule},
+    receipt::Receipt,
+};
 use crate::{Result, error::FsError, trees::CopyWait};
 
 /// A stored tree that is about to be published.

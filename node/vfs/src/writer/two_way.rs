@@ -6,7 +6,7 @@
 //! directory tree from it.
 //!
 //! A synced folder writes to the state directly. The other [`frontends`] produce a tree, from which [`absorb`] derives
-//! their changes. The [`merger`] merges heads that no writer has merged. A user can [`resolve`] a conflict. While a
+//! their changes. The [`merger`] merges heads that no writer has merged. While a
 //! large state is idle, [`shelf`] moves its entries to disk.
 //!
 //! A deleted file can return if a restore destroyed the only record of its deletion, or if the file was deleted while

@@ -1,4 +1,8 @@
 //! Keeps the list of a folder's unexplained differences, in its status and on disk.
+//!
+//! A difference identifies its file by name, inode, size, mtime and ctime, so it survives a rename of the file's
+//! directory. A one-way round keeps such a file's stored entry, and reads it only if it has none. A round that cannot
+//! reuse the previous version, as after a key change, fails and names the file.
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};

@@ -1,5 +1,8 @@
 //! Finds the files and folders that once had an erased path, and are in the current version under another one. Their
 //! earlier versions are their own history, so an erasure spares them.
+//!
+//! The command names them, because a copy followed by an edit looks the same. A rename to an editor's backup name is a
+//! save, not a move.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,6 +1,9 @@
 //! Follows a file or folder backwards through the versions, to find the paths that it had before it was moved.
 //!
-//! Where the evidence of a move is unclear, only that very content is erased from the other path.
+//! A former path is erased only from the versions in which the file had it, or where it has the same content. A scanner
+//! that always writes `scan.jpg` therefore loses no other scan. Across pruned versions, only unchanged content counts
+//! as the same file, and the command names the path if it had other content. A backup records no roots, so there the
+//! size and the first MiB are compared.
 
 use std::{
     cmp::Reverse,
