@@ -33,7 +33,7 @@ impl LocalNode {
     /// Says what erasing `target` would do.
     ///
     /// # Errors
-    /// As [`Past::plan_erasure`](p2p_node_vfs::Past::plan_erasure), or if nothing can have the path.
+    /// As [`Erasing::plan_erasure`](p2p_node_vfs::Erasing::plan_erasure), or if nothing can have the path.
     #[boxed]
     pub async fn preview_erase(&self, target: &EraseTarget) -> Result<EraseReport> {
         let plan = self.plan_erasure(target).await?;
@@ -43,7 +43,7 @@ impl LocalNode {
     /// Does this machine's part of erasing `target`. Also returns the receipt for its report to the other machines.
     ///
     /// # Errors
-    /// As [`preview_erase`](Self::preview_erase) and [`Past::erase`](p2p_node_vfs::Past::erase).
+    /// As [`preview_erase`](Self::preview_erase) and [`Erasing::erase`](p2p_node_vfs::Erasing::erase).
     #[boxed]
     pub async fn erase(&self, target: &EraseTarget) -> Result<(EraseReport, Receipt)> {
         let plan = self.plan_erasure(target).await?;

@@ -79,7 +79,7 @@ impl LoginScope {
     /// Returns the scope with its grants brought up to date with the catalogue.
     ///
     /// # Errors
-    /// As [`Fs::review_anchor`].
+    /// As [`review_anchor`](p2p_node_vfs::Features::review_anchor).
     #[boxed]
     pub async fn reviewed(mut self, fs: &Fs) -> Result<Self> {
         for grant in &mut self.grants {

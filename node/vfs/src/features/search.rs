@@ -68,7 +68,7 @@ impl Features {
     /// `text`. It matches their names, and the entries inside those that this node can open. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the store or [`check_first_names`](Self::check_first_names) fails.
+    /// Fails if the store or [`check_first_names`](crate::Names::check_first_names) fails.
     #[boxed]
     pub async fn find(
         &self,

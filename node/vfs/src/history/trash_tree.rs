@@ -65,7 +65,7 @@ impl TrashBatch {
 }
 
 impl History {
-    /// Publishes pending writes as [`Writer::prepare_read`] does, and returns the
+    /// Publishes pending writes as [`prepare_read`](crate::Writer::prepare_read) does, and returns the
     /// [readable form](Self::readable_reference) of `reference`.
     pub(crate) async fn prepare_reference(&self, reference: &str, fresh: bool) -> Result<String, ReadError> {
         self.writer().prepare_read(reference, fresh).await?;

@@ -1,8 +1,8 @@
 //! Anchors bind a grant, which is a share link or a folder of a limited login, to one file or folder.
 //!
 //! An anchor holds a timeline, the version that was current when the grant was made, and a path. It shows that version
-//! and its descendants, and never an unrelated object that reuses the name. [`review`] decides whether the object is
-//! still in its place, and [`trail`] follows it from one version to the next.
+//! and its descendants, and never an unrelated object that reuses the name. The feature
+//! [`grants`](crate::features::grants) decides whether the object is still in its place.
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_util::plain_text::composed;

@@ -81,7 +81,8 @@ pub enum FsNotice {
         /// Whether the files were deleted rather than rewritten.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         are_deleted: bool,
-        /// How to undo the changes. Set by [`Features::notices`] while the version `before` is still stored.
+        /// How to undo the changes. Set by [`notices`](crate::Features::notices) while the version `before` is still
+        /// stored.
         #[serde(skip)]
         undo: Option<RewriteUndo>,
     },

@@ -85,7 +85,7 @@ pub enum WhenTaken {
     Replace,
     /// A file replaces a file, and directories are merged.
     Merge,
-    /// Directories are merged, and other content gets a [`numbered_name`].
+    /// Directories are merged, and other content gets a [numbered name](super::paths::numbered_name).
     KeepBoth,
 }
 

@@ -221,7 +221,7 @@ impl Writer {
     }
 
     /// Streams the current version of every name and of all unnamed content. If
-    /// [`check_first_names`](Self::check_first_names) fails, its error follows the names that have arrived.
+    /// [`check_first_names`](crate::Names::check_first_names) fails, its error follows the names that have arrived.
     #[boxed]
     pub async fn list_names(&self) -> BoxStream<'static, Result<Publication>> {
         let gap = self.names().check_first_names().await.err();

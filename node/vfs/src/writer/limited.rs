@@ -2,8 +2,8 @@
 //! repositories.
 //!
 //! A changed pattern could stop the owner's files from being saved, and git executes commands from its configuration.
-//! Frontends serve a limited login through a [separate handle](Fs::for_login), and every change through that handle is
-//! checked here. [`landmarks`] finds the protected files in a tree.
+//! Frontends serve a limited login through a [separate handle](crate::Fs::for_login), and every change through that
+//! handle is checked here. [`landmarks`] finds the protected files in a tree.
 
 mod landmarks;
 

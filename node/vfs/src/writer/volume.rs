@@ -87,7 +87,7 @@ pub(crate) struct VolumeState {
     /// The highest journal sequence number assigned so far.
     pub(crate) last: u64,
     pub(crate) has_publisher_task: bool,
-    /// The result of [`Names::needs_sealing`] for the cached tree.
+    /// The result of [`needs_sealing`](crate::Names::needs_sealing) for the cached tree.
     pub(crate) needs_sealing: bool,
 }
 

@@ -18,7 +18,8 @@ use crate::{
 const MAX_LISTED: usize = 1000;
 
 impl Features {
-    /// Returns whether the file at `path` in `name` has a conflicted copy with this [`content`](Self::content_id).
+    /// Returns whether the file at `path` in `name` has a conflicted copy with this
+    /// [`content`](crate::Names::content_id).
     ///
     /// # Errors
     /// Fails if the file's directory or one of its copies cannot be read.
