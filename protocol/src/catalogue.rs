@@ -7,6 +7,7 @@
 //! arrival order. [`SharedName`] combines the entries that different publishers have under the same name. A [`Role`]
 //! tells versions from snapshots, trash trees and notes. The formats are in `SPEC.md`, "Publications".
 
+mod ancestry;
 mod body;
 mod error;
 pub mod format_1;
@@ -32,6 +33,7 @@ mod map_tests;
 #[cfg(test)]
 mod role_tests;
 
+pub use ancestry::Ancestry;
 pub(crate) use body::public_key_bytes;
 pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
 pub use error::InvalidPublication;

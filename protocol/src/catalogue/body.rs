@@ -25,9 +25,8 @@ pub const MAX_TIME_MILLISECONDS: u64 = 253_402_207_200_000;
 pub const MAX_SIZE_BYTES: u64 = i64::MAX as u64;
 /// Maximum number of distinct chunks, equal to a manifest's capacity.
 pub const MAX_CHUNKS: u64 = manifest::MAX_ENTRIES;
-/// Maximum size of the extension area. An estimate of future needs: it holds a dozen addresses, and a full catalogue of
-/// maximum-size publications still takes about 100 MiB.
-pub const MAX_EXTENSION_BYTES: usize = 512;
+/// Maximum size of the extension area. It holds a wrapped key, the longest lineage and the longest ancestry.
+pub const MAX_EXTENSION_BYTES: usize = 1024;
 /// Maximum body length without name, label and extension: the fixed fields and a full inline listing.
 pub(super) const LONGEST_FIXED_BYTES: usize = FIXED_BYTES + MAX_INLINE_ENTRIES * ENTRY_BYTES;
 

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    MAX_EXTENSION_BYTES, Publication, Revision, RoleMark, VersionTerms,
+    Ancestry, Publication, Revision, RoleMark, VersionTerms,
     body::{take, take_cid},
 };
-use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_BYTES};
+use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of};
 
 /// Tag of a lineage in the extension area.
 const TAG: u8 = 3;
@@ -24,10 +24,10 @@ const TRASH: u8 = 2;
 const WRITER_SHIFT: u8 = 2;
 const SNAPSHOT: u8 = 16;
 
-/// Maximum size of an encoded lineage: the extension area minus the space for a wrapped key. This is enough for 42
+/// Maximum size of an encoded lineage with its terms and attribute tree. This is enough for 42
 /// publishers with version numbers below 16,384. One `--replace` or `rm` can therefore supersede the heads of only
 /// about 40 other publishers.
-pub(super) const MAX_LINEAGE_BYTES: usize = MAX_EXTENSION_BYTES - 2 - WRAPPED_BYTES;
+pub(super) const MAX_LINEAGE_BYTES: usize = 437;
 
 /// The first 8 bytes of a publisher's public key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -116,6 +116,9 @@ pub struct Lineage {
     pub has_state: bool,
     /// Set if paths were erased from this version, encoded as a separate extension item.
     pub revision: Option<Revision>,
+    /// In a snapshot, the ancestry of its version, encoded as a separate extension item. Read it through
+    /// [`Publication::ancestry`].
+    pub ancestry: Option<Ancestry>,
 }
 
 impl Lineage {
@@ -124,14 +127,23 @@ impl Lineage {
     #[must_use]
     pub fn own_part(&self) -> Self {
         let Self { writer, mark, terms, attributes, has_state, revision, .. } = *self;
-        Self { writer, mark, terms, attributes, has_state, revision, ..Self::default() }
+        Self {
+            writer,
+            mark,
+            terms,
+            attributes,
+            has_state,
+            revision,
+            ancestry: self.ancestry.clone(),
+            ..Self::default()
+        }
     }
 
     /// Returns whether this is the default lineage, which is omitted from the encoding. The fields that are separate
     /// extension items are ignored.
     pub fn is_empty(&self) -> bool {
         let Self { terms, attributes, has_state, revision, .. } = *self;
-        *self == Self { terms, attributes, has_state, revision, ..Self::default() }
+        *self == Self { terms, attributes, has_state, revision, ancestry: self.ancestry.clone(), ..Self::default() }
     }
 
     /// Encodes the lineage, followed by the extension items that the other fields need.
@@ -144,6 +156,7 @@ impl Lineage {
             bytes.extend(self.has_state.then_some(STATE_TAG));
         }
         bytes.extend(self.revision.iter().flat_map(Revision::encode));
+        bytes.extend(self.ancestry.iter().flat_map(Ancestry::encode));
         bytes
     }
 
@@ -163,6 +176,10 @@ impl Lineage {
         }
         if let Some((revision, after)) = Revision::decode(rest) {
             lineage.revision = Some(revision);
+            rest = after;
+        }
+        if let Some((ancestry, after)) = Ancestry::decode(rest) {
+            lineage.ancestry = Some(ancestry);
             rest = after;
         }
         (lineage, rest)

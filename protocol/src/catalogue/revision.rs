@@ -6,7 +6,7 @@
 use super::{Publication, lineage::take_varint};
 use crate::{Cid, dag::put_varint};
 
-/// Tag of the extension item, which follows all other known items.
+/// Tag of the extension item, which follows the attribute tree.
 const TAG: u8 = 7;
 
 /// Marks a publication as a revision.

@@ -1,10 +1,16 @@
 //! Tests logins and passwords that are limited to some names, or are read-only.
 
+use std::{fs, ops::Range, time::Duration};
+
+use p2p_node::{cluster::date::since_epoch, daemon::identity::scope::LoginScope};
 use serde_json::json;
+use tokio::time::advance;
 
 use crate::{
+    advice::{try_run, with_date},
     client::{Client, Login},
-    household::{DESK, Household, NAS},
+    household::{DESK, Household, NAS, until},
+    machines::Machine,
 };
 
 async fn assert_refused(client: &Client, login: Login<'_>, line: &str, body: impl ToString) {
@@ -155,4 +161,65 @@ async fn password_keeps_its_limits_over_a_restart_and_a_rename() {
     for name in ["Photos", "Private"] {
         client.http(Login::App(&writer), &format!("GET /dav/{name}/text"), "").await.expect_err(name);
     }
+}
+
+async fn sync_school(home: &mut Household, machine: Machine) {
+    let _may_be_alone = try_run(home, machine, "sync ~/School --two-way").await;
+}
+
+/// Returns the references under which a guest finds a file of `School`.
+async fn found_by(guest: &str, client: &Client, file: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for reference in (1..40).map(|number| format!("School@{number}/{file}")) {
+        if client.http(Login::Phone(guest), &format!("GET /content/{reference}"), "").await.is_ok() {
+            found.push(reference);
+        }
+    }
+    let trash = client.http(Login::Phone(guest), "GET /api/v1/ls-removed-inside?reference=School", "").await;
+    found.extend(trash.expect("a list").contains(file).then(|| "the trash".to_owned()));
+    found
+}
+
+#[test]
+fn snapshots_and_the_trash_show_a_guest_only_what_descends_from_its_first_version() {
+    with_date(async |date| {
+        let mut home = Household::found_with(2, |settings| settings.trash_period = Duration::from_hours(240)).await;
+        for file in ["letter", "sums", "draft"] {
+            home.write(NAS, &format!("School/{file}"), file);
+        }
+        sync_school(&mut home, NAS).await;
+        fs::create_dir_all(home.machines.home(DESK, "School")).expect("a new folder");
+        sync_school(&mut home, DESK).await;
+        home.machines.move_to(DESK, 1);
+        fs::remove_file(home.machines.home(NAS, "School/letter")).expect("it exists");
+        sync_school(&mut home, NAS).await;
+        let grants = vec![home.on(NAS).node.fs().anchor_name("School").await.expect("it exists")];
+        let scope = LoginScope { only: vec!["School".to_owned()], grants, ..LoginScope::default() };
+        let (guest, _) = home.on(NAS).new_device_with("tablet", scope);
+        assert!(!found_by(&guest, &home.on(NAS), "sums").await.is_empty());
+
+        let work = async |home: &mut Household, saves: Range<u32>| {
+            for number in saves {
+                home.write(DESK, "School/sums", &"1".repeat(number as usize));
+                sync_school(home, DESK).await;
+            }
+        };
+        // The desk's versions have higher numbers than the guest's first, and still have the letter.
+        work(&mut home, 1..4).await;
+        home.machines.move_to(DESK, 0);
+        until("they merge", async || !home.machines.home(DESK, "School/letter").exists()).await;
+        work(&mut home, 4..6).await;
+        fs::remove_file(home.machines.home(DESK, "School/draft")).expect("it exists");
+        work(&mut home, 6..18).await;
+        let later = since_epoch() + Duration::from_hours(48);
+        advance(Duration::from_hours(48)).await;
+        date.set(later);
+        home.settled().await;
+        work(&mut home, 18..19).await;
+        let has_trash = async || !home.on(NAS).node.services().catalogue.trash_trees("School").is_empty();
+        until("the versions are pruned", has_trash).await;
+
+        assert_eq!(found_by(&guest, &home.on(NAS), "letter").await, [""; 0]);
+        assert!(found_by(&guest, &home.on(NAS), "draft").await.contains(&"the trash".to_owned()));
+    });
 }

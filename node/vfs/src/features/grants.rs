@@ -24,7 +24,7 @@ impl Features {
         let shows = |version: &Publication| grants.iter().any(|grant| grant.shows(version));
         for reading in [reference.to_owned()].into_iter().chain(features.deps.inspect.machine_reading(reference)) {
             if let Some((current, batch, _)) = features.history().find_in_trash(&reading).await {
-                if grants.iter().any(|grant| grant.shows(&current) && grant.shows_number(batch.name.version)) {
+                if grants.iter().any(|grant| grant.shows(&current) && batch.is_shown_by(grant)) {
                     continue;
                 }
                 return false;

@@ -21,7 +21,7 @@ use p2p_node_util::{
     boxed,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback},
 };
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, RoleMark, SharedName};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName};
 use serde::{Deserialize, Serialize};
 
 use super::History;
@@ -69,13 +69,13 @@ pub struct DroppedVersion {
 
 /// Presents a version that has left the catalogue as a snapshot, so that it can be restored although it is not in its
 /// timeline.
-fn as_snapshot(shared: &SharedName, name: &str, old: Publication) -> Option<Publication> {
+fn as_snapshot(shared: &SharedName, name: &str, mut old: Publication) -> Option<Publication> {
     let own_line = if old.is_ordinary() { shared.timeline_of(&old) } else { None };
     let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
     let line = own_line.or_else(of_publisher)?;
     let version = old.shown_number();
-    let lineage =
-        Lineage { origins: line.current().origins(), mark: RoleMark::snapshot(version), ..old.lineage.own_part() };
+    old.mark_as_snapshot();
+    let lineage = Lineage { origins: line.current().origins(), ..old.lineage.own_part() };
     Some(Publication { name: Some(name.to_owned()), version, floor: version, lineage, ..old })
 }
 

@@ -172,6 +172,7 @@ impl History {
             since: self.names().now(),
             depth: path.len(),
             kind,
+            ancestry: old.ancestry(),
         };
         let attribute_view =
             if old.lineage.has_state { None } else { View::of_attributes(self.names(), before.tree().clone()) };
@@ -181,7 +182,7 @@ impl History {
                 Some(view) => view.link(&attribute_path(&path)).await?,
                 None => None,
             };
-            entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: old.wrapped_key });
+            entries.push(TrashEntry { batch: batch.clone(), path, link, attributes, wrapped_key: old.wrapped_key });
         }
         Ok(entries)
     }

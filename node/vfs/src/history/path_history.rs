@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{ContentKind, Publication, RoleMark},
+    catalogue::{ContentKind, Lineage, Publication, RoleMark},
     dag::ChildLink,
 };
 use tokio::time::timeout;
@@ -169,7 +169,7 @@ impl History {
                 version: number,
                 publisher: batch.view.tree().head.publisher,
                 time_milliseconds: batch.name.removed_milliseconds,
-                lineage: RoleMark::snapshot(number).into(),
+                lineage: Lineage { ancestry: batch.name.ancestry.clone(), ..RoleMark::snapshot(number).into() },
                 ..found.clone()
             };
             let logs = batch.view.logs_of(&batch.name.locate(path)).await.unwrap_or_default();

@@ -153,6 +153,7 @@ impl History {
                 since,
                 depth: path.len(),
                 kind: BatchKind::Deleted,
+                ancestry: source.ancestry(),
             };
             entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: source.wrapped_key });
         }
@@ -189,6 +190,11 @@ impl History {
         let mut entries = Vec::new();
         for tree in self.trash_trees_of(old) {
             entries.extend(self.batches_as_entries(&tree).await?);
+        }
+        for TrashEntry { batch, .. } in &mut entries {
+            // The renamed history is one line that ends in `renamed`, and its publishers and numbers are new.
+            let version = batch.version.min(renamed.version - 1);
+            batch.ancestry = Publication { version, ..renamed.clone() }.ancestry();
         }
         self.add_to_trash(renamed, entries).await
     }

@@ -1,7 +1,7 @@
 //! Reads and writes the trees that keep the deleted files of a name (`SPEC.md`, "Trash trees").
 //!
 //! ```text
-//! 12-1767000000000-86400-2/taxes/2025.ods
+//! 12-1767000000000-86400-2.ANCESTRY/taxes/2025.ods
 //! ```
 //!
 //! Each top-level directory is a *batch*. This one holds the entries deleted after version 12, at the given Unix time,
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     Result,
-    names::{opening::EditableTree, view::View},
+    names::{anchor::PathAnchor, opening::EditableTree, view::View},
     trees::{CopyWait, OpenTree, StoredTree, TreeEdit, TreePath, join_path},
 };
 
@@ -42,6 +42,11 @@ pub(crate) struct TrashBatch {
 }
 
 impl TrashBatch {
+    /// Returns whether a grant for the batch's timeline may read it.
+    pub(crate) fn is_shown_by(&self, grant: &PathAnchor) -> bool {
+        grant.shows_record(self.name.version, self.name.ancestry.as_ref())
+    }
+
     /// Returns whether `path` is one of the batch's deleted entries, or is inside one.
     pub(super) async fn has(&self, path: &[String]) -> Result<bool> {
         Ok(path.len() >= self.name.depth && self.view.link(&self.name.locate(path)).await?.is_some())
@@ -126,7 +131,7 @@ impl History {
             }
         }
         let grant = version.name.as_deref().and_then(|name| self.names().grant_for(name));
-        batches.retain(|batch| grant.is_none_or(|grant| grant.shows_number(batch.name.version)));
+        batches.retain(|batch| grant.is_none_or(|grant| batch.is_shown_by(grant)));
         batches.sort_by_key(|batch| Reverse(batch.name.version));
         Ok(batches)
     }
@@ -233,7 +238,7 @@ impl History {
                 batches => (old, batches?),
             };
             let new = entries.iter().filter(|entry| entry.wrapped_key == key).collect();
-            let names = Vec::from_iter(batches.iter().map(|batch| batch.name));
+            let names = Vec::from_iter(batches.into_iter().map(|batch| batch.name));
             let (edits, oldest) = plan_edits(&names, new, over, self.names().now());
             is_changed |= !edits.is_empty();
             let Some(oldest) = oldest else { continue };

@@ -8,7 +8,7 @@ use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{Publication, Timeline},
+    catalogue::{Ancestry, Publication, Timeline},
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ pub struct PathAnchor {
     /// arrives later is shown from the version that was current at this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<u64>,
+    /// The [`Ancestry`] of version `since`. It is not known in a grant from before 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ancestry: Option<String>,
     /// Whether another object has taken the anchor's place, or its own is gone for good.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ended: bool,
@@ -108,22 +111,30 @@ impl PathAnchor {
     /// Returns whether the grant may read all that the grant with the anchor `other` may.
     pub fn covers(&self, other: &Self) -> bool {
         let is_related = other.origins.iter().all(|origin| self.origins.contains(origin));
-        is_related && self.shows_number(if other.root.is_some() { other.since } else { self.since })
+        let ancestry = other.ancestry.as_deref().and_then(Ancestry::parse);
+        !self.ended && is_related && (other.root.is_none() || self.shows_record(other.since, ancestry.as_ref()))
     }
 
-    /// Returns whether the grant may read what the trash keeps of the version with this number.
-    pub(crate) fn shows_number(&self, number: u64) -> bool {
-        !self.ended && number >= self.since
+    /// Returns whether the grant may read what is kept of the version with this `number` and `ancestry`.
+    pub(crate) fn shows_record(&self, number: u64, ancestry: Option<&Ancestry>) -> bool {
+        !self.ended && self.precedes_record(ancestry, number >= self.since)
     }
 
     /// Returns whether `version` is the anchor's first version or descends from it. A concurrent version does not, and
     /// may still have files that were removed before the grant was made.
     pub(crate) fn precedes(&self, version: &Publication) -> bool {
-        match self.by.as_ref().and_then(|by| by.parse::<PeerId>().ok()) {
-            // A snapshot does not record its ancestors.
-            Some(by) if version.is_snapshot() => version.version > self.since || version.contains(&by, self.since),
-            Some(by) => version.contains(&by, self.since),
-            None => version.version >= self.since,
+        let (by, since) = self.first_version();
+        let is_first = version.version == since && by.is_none_or(|by| by == version.publisher);
+        self.precedes_record(version.ancestry().as_ref(), is_first || version.version > since)
+    }
+
+    /// `is_numbered_later` decides where the ancestry cannot: for an anchor that starts at a number, and between a grant
+    /// and a record that are both from before 0.7.
+    fn precedes_record(&self, ancestry: Option<&Ancestry>, is_numbered_later: bool) -> bool {
+        match (self.first_version(), ancestry) {
+            ((Some(by), since), Some(ancestry)) => ancestry.contains(&by, since),
+            ((Some(_), _), None) => is_numbered_later && self.ancestry.is_none(),
+            ((None, _), _) => is_numbered_later,
         }
     }
 
@@ -150,13 +161,14 @@ impl PathAnchor {
 
     /// Returns this anchor for all versions from the number `since` on, whoever has published them.
     pub(crate) fn starting_at_number(self, since: u64) -> Self {
-        Self { since, by: None, ..self }
+        Self { since, by: None, ancestry: None, ..self }
     }
 
     /// Returns this anchor with `version` as the first version that it shows.
     pub(crate) fn starting_at(self, version: &Publication) -> Self {
         let by = Some(version.publisher.to_string());
-        Self { since: version.version, by, time: Some(version.time_milliseconds), ..self }
+        let ancestry = version.ancestry().map(|ancestry| ancestry.to_string());
+        Self { since: version.version, by, ancestry, time: Some(version.time_milliseconds), ..self }
     }
 }
 

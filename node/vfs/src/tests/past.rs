@@ -1,6 +1,6 @@
 //! The decisions about versions, snapshots and the trash, as tables.
 
-use p2p_protocol::{Cid, Codec, dag::ChildLink};
+use p2p_protocol::{Cid, Codec, catalogue::Ancestry, dag::ChildLink};
 
 use crate::{
     history::{
@@ -125,12 +125,14 @@ fn oldest_batch_is_due_after_its_period_or_when_the_clock_went_back() {
 
 #[test]
 fn a_batch_name_shows_its_kind() {
-    for (text, kind) in [
-        ("12-5-86400-2", BatchKind::Deleted),
-        ("12-5-86400-2-replaced", BatchKind::Replaced),
-        ("12-5-86400-2-crowded", BatchKind::CrowdedOut),
+    let ancestry = "babqaaabaeaqcaibaeaqcaacaeaqcaibaeaqcaycaibaeaqcaibao";
+    for (text, kind, ancestry) in [
+        ("12-5-86400-2", BatchKind::Deleted, None),
+        ("12-5-86400-2-replaced", BatchKind::Replaced, None),
+        ("12-5-86400-2-crowded", BatchKind::CrowdedOut, None),
+        (&format!("12-5-86400-2-replaced.{ancestry}"), BatchKind::Replaced, Ancestry::parse(ancestry)),
     ] {
-        let name = BatchName { version: 12, removed_milliseconds: 5, since: 86_400, depth: 2, kind };
+        let name = BatchName { version: 12, removed_milliseconds: 5, since: 86_400, depth: 2, kind, ancestry };
         assert_eq!((name.to_string().as_str(), BatchName::parse(text)), (text, Some(name)));
     }
 }
@@ -149,8 +151,14 @@ fn the_first_ten_handovers_of_a_file_and_the_last_are_kept_for_each_day() {
 
 #[test]
 fn batches_enter_once_and_leave_when_they_are_over() {
-    let batch =
-        |(version, since)| BatchName { version, removed_milliseconds: 1, since, depth: 1, kind: BatchKind::Deleted };
+    let batch = |(version, since)| BatchName {
+        version,
+        removed_milliseconds: 1,
+        since,
+        depth: 1,
+        kind: BatchKind::Deleted,
+        ancestry: None,
+    };
     let link = ChildLink { cid: Cid::of(Codec::Raw, b""), tsize: 0 };
     let word = |edit: &TreeEdit| match edit {
         TreeEdit::Remove { .. } => "remove",

@@ -336,6 +336,8 @@ impl SharedName {
         lineage.attributes = content.lineage.attributes;
         lineage.has_state = content.lineage.has_state;
         lineage.revision = None;
+        // An ancestry has its own space, so that it is never shortened.
+        let ancestry = lineage.ancestry.take();
         let terms = lineage.terms.take();
         let terms_bytes = terms.as_ref().map_or(0, |terms| terms.encode().len());
         if lineage.encode_items().len() + terms_bytes > MAX_LINEAGE_BYTES {
@@ -344,6 +346,7 @@ impl SharedName {
         lineage.attributes = lineage.attributes.filter(|_| lineage.encode_items().len() <= MAX_LINEAGE_BYTES);
         lineage.has_state &= lineage.attributes.is_some();
         lineage.terms = terms.filter(|_| lineage.encode_items().len() + terms_bytes <= MAX_LINEAGE_BYTES);
+        lineage.ancestry = ancestry;
         let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
         Some(Publication { version, floor, lineage, removed: false, ..content })
     }

@@ -82,7 +82,7 @@ impl<'a> AdoptedFolder<'a> {
         // Several machines together can retain more versions than one entry holds.
         displaced.extend(versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)));
         for mut version in displaced {
-            version.lineage.mark = RoleMark::snapshot(version.version);
+            version.mark_as_snapshot();
             // Edits would be pruned within a day anyway, so they join the expiring `deleted` series rather than the
             // monthly one.
             let is_edit = version.terms().is_edit || version.lineage.writer.is_some();

@@ -184,7 +184,11 @@ impl CataloguePublisher {
                 snapshots.extend(excess.iter().copied().cloned());
             }
             for snapshot in snapshots.iter_mut() {
-                snapshot.lineage.mark = RoleMark::snapshot(number_of(snapshot));
+                // The history is one line under the new name, so the snapshot gets the ancestry of its place in it.
+                let Lineage { mark, ancestry, .. } =
+                    renamed(snapshot, &first, number_of(snapshot), policy).snapshot_lineage();
+                snapshot.lineage.mark = mark;
+                snapshot.lineage.ancestry = ancestry;
             }
             past.extend(self.appended(series.name(name), std::mem::take(snapshots)));
         }

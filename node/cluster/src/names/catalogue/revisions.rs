@@ -6,7 +6,7 @@
 use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
-    catalogue::{MAX_VERSIONS, Publication, Role, RoleMark, SnapshotSeries, Timeline},
+    catalogue::{MAX_VERSIONS, Publication, Role, SnapshotSeries, Timeline},
 };
 
 use super::{
@@ -126,7 +126,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn copy_as_snapshot(&self, name: &str, mut old: Publication) -> Result<()> {
         let series = series_of_copy(name, &old).name(name);
-        old.lineage.mark = RoleMark::snapshot(old.shown_number());
+        old.mark_as_snapshot();
         old.lineage.revision = None;
         for copy in self.appended(series, vec![old]) {
             if copy.version - copy.floor >= MAX_VERSIONS as u64 {

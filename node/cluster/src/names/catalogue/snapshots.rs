@@ -14,9 +14,7 @@ use jiff::{
     tz::TimeZone,
 };
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{
-    EntrySubject, Lineage, Publication, Role, RoleMark, SharedName, SnapshotSeries, Timeline,
-};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, Role, SharedName, SnapshotSeries, Timeline};
 
 use super::{
     Catalogue, CataloguePublisher, PublicationDraft, PublishError, ledger::PublishDecision, publish::removal_of,
@@ -144,7 +142,7 @@ impl Catalogue {
         }
         let keep = if series == SnapshotSeries::Days { DAYS_KEPT } else { 0 };
         let draft = PublicationDraft { name: Some(series.name(name)), ..PublicationDraft::repeating(version, keep) };
-        let lineage = RoleMark::snapshot(version.version).into();
+        let lineage = version.snapshot_lineage();
         self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
     }
 
@@ -187,7 +185,7 @@ impl Catalogue {
         }
         if !kept.contains(&Role::Snapshot { of: version.version }) {
             let draft = PublicationDraft { name: Some(name), ..PublicationDraft::repeating(version, 0) };
-            let lineage = RoleMark::snapshot(version.version).into();
+            let lineage = version.snapshot_lineage();
             self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await?;
         }
         Ok(true)

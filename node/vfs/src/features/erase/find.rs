@@ -18,7 +18,7 @@ use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_util::lock;
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
-    catalogue::Publication,
+    catalogue::{Ancestry, Publication},
     dag::{ChildLink, DagNode, decode},
 };
 
@@ -60,6 +60,11 @@ pub(super) struct TaintedVersion {
 impl TaintedVersion {
     pub(super) fn is_trash(&self) -> bool {
         self.kept.is_trash_tree()
+    }
+
+    /// Returns the ancestry of the version that had `entry`.
+    pub(super) fn ancestry_of(&self, entry: &ErasedEntry) -> Option<Ancestry> {
+        if self.is_trash() { BatchName::parse(entry.place.first()?)?.ancestry } else { self.kept.ancestry() }
     }
 }
 

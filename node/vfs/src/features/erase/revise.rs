@@ -205,6 +205,7 @@ impl Erasing<'_> {
                     since: self.names().now(),
                     depth: entry.path.len(),
                     kind: BatchKind::Deleted,
+                    ancestry: version.ancestry_of(entry),
                 };
                 let wrapped_key = version.kept.wrapped_key;
                 entries.push(TrashEntry { batch, path: entry.path.clone(), link: entry.link, attributes, wrapped_key });

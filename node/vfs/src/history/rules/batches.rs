@@ -1,8 +1,11 @@
 //! Decides which batches of deleted files are added to and removed from a trash tree.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+};
 
-use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
+use p2p_protocol::{catalogue::Ancestry, dag::ChildLink, seal::WrappedKey};
 
 use crate::{
     names::conflicted_copy::copy_name,
@@ -26,8 +29,7 @@ const REPLACED: &str = "-replaced";
 const CROWDED_OUT: &str = "-crowded";
 
 /// The fields encoded in the directory name of a batch of deleted or replaced entries.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
-#[display("{version}-{removed_milliseconds}-{since}-{depth}{kind}")]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct BatchName {
     /// The last version that had the entries.
     pub version: u64,
@@ -37,15 +39,34 @@ pub struct BatchName {
     /// The number of components in the path of each entry.
     pub depth: usize,
     pub kind: BatchKind,
+    /// What that version descends from. A batch from before 0.7 does not say.
+    pub ancestry: Option<Ancestry>,
+}
+
+impl fmt::Display for BatchName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { version, removed_milliseconds, since, depth, kind, ancestry } = self;
+        write!(formatter, "{version}-{removed_milliseconds}-{since}-{depth}{kind}")?;
+        ancestry.iter().try_for_each(|ancestry| write!(formatter, ".{ancestry}"))
+    }
 }
 
 impl BatchName {
     pub fn parse(text: &str) -> Option<Self> {
+        let (text, ancestry) = match text.split_once('.') {
+            Some((text, ancestry)) => (text, Some(Ancestry::parse(ancestry)?)),
+            None => (text, None),
+        };
         let endings = [(REPLACED, BatchKind::Replaced), (CROWDED_OUT, BatchKind::CrowdedOut), ("", BatchKind::Deleted)];
         let (text, kind) = endings.into_iter().find_map(|(ending, kind)| Some((text.strip_suffix(ending)?, kind)))?;
         let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
         let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
-        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()?, kind })
+        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()?, kind, ancestry })
+    }
+
+    /// Returns the fields that stay when a batch is linked again, or moves to another name.
+    fn deletion(&self) -> (u64, u64, usize, BatchKind) {
+        (self.version, self.removed_milliseconds, self.depth, self.kind)
     }
 
     /// Returns the path in the trash tree for a path in the name.
@@ -81,16 +102,16 @@ pub fn plan_edits(
         }
         // The running-time clock goes back if the store's index is rebuilt.
         if name.since > now {
-            let to = BatchName { since: now, ..*name }.locate(&[]);
+            let to = BatchName { since: now, ..name.clone() }.locate(&[]);
             edits.push(TreeEdit::Move { from: name.locate(&[]), to, replace: false });
         }
         starts.push(name.since.min(now));
     }
     // Skip batches that are already linked, because versions are examined again after a crash.
-    let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..*batch }).collect();
+    let linked: HashSet<_> = batches.iter().map(BatchName::deletion).collect();
     let mut placed = HashMap::new();
     for entry in new {
-        if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {
+        if over(&entry.batch) || linked.contains(&entry.batch.deletion()) {
             continue;
         }
         let mut path = entry.batch.locate(&entry.path);
@@ -98,11 +119,12 @@ pub fn plan_edits(
         // conflicted copy tells the user, and `erase`, that both are the same file.
         let mut seconds = entry.batch.removed_milliseconds / 1000;
         let name = path[entry.path.len()].clone();
-        while placed.get(&path).is_some_and(|root| *root != entry.link.cid) {
+        let place = |path: &TreePath| (entry.batch.deletion(), path[1..].to_vec());
+        while placed.get(&place(&path)).is_some_and(|root| *root != entry.link.cid) {
             path[entry.path.len()] = copy_name(&name, "another machine", seconds);
             seconds += 1;
         }
-        if placed.insert(path.clone(), entry.link.cid).is_some() {
+        if placed.insert(place(&path), entry.link.cid).is_some() {
             continue;
         }
         edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
