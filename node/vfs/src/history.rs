@@ -15,6 +15,7 @@ pub(crate) mod erased_paths;
 pub(crate) mod erasure_requests;
 mod expiry;
 mod forget;
+mod former_names;
 mod handovers;
 pub(crate) mod moves;
 pub(crate) mod overwrite;

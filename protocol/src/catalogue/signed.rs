@@ -20,7 +20,7 @@ use super::{
 /// Maximum length of a network name in bytes. The name is part of the libp2p protocol names, which are limited to a few
 /// hundred bytes.
 pub const MAX_NETWORK_BYTES: usize = 255;
-/// The longest signed publication: 1,528 bytes.
+/// The longest signed publication: 2,040 bytes.
 pub const MAX_SIGNED_BYTES: usize =
     LONGEST_FIXED_BYTES + 2 * (1 + super::MAX_NAME_BYTES) + 2 + MAX_EXTENSION_BYTES + SIGNATURE_BYTES;
 /// Maximum length of a publication in any future format, so that unknown formats can be skipped. It equals the size

@@ -1,6 +1,8 @@
 //! Tests that a renamed folder keeps its history, and that changes made on an offline machine are applied to it under
 //! its new name.
 
+use std::time::Duration;
+
 use p2p_node::{
     api::commands::{edit::MvRequest, pin::PinRequest, removed::LsRemovedInsideRequest},
     settings::MachineRole,
@@ -9,7 +11,7 @@ use p2p_node_mount::MountFaultKind;
 use serde_json::json;
 
 use crate::{
-    advice::run,
+    advice::{run, try_run},
     client::{Client, Login, Tree},
     household::{DESK, Household, NAS, until},
     mounted::Mounted,
@@ -69,6 +71,69 @@ async fn a_folder_that_gets_its_name_back_has_its_history_once() {
     mv(&nas, "b", "a").await;
     home.wait_for_empty_trash().await;
     assert_eq!(Vec::from_iter(history(&nas, "a").await.into_iter().rev().map(|line| line.1)), cids);
+}
+
+/// Starts two machines whose trash outlasts the grace period, with the folder `a` renamed to `b` and then to `c`.
+async fn renamed_twice() -> Household {
+    let home = Household::found_with(2, |settings| settings.trash_period = Duration::from_hours(24)).await;
+    home.save(NAS, "a", "secret").await;
+    home.put(NAS, "a/other", "other").await;
+    // A snapshot keeps the version from before this deletion.
+    home.rm(NAS, "a/text").await;
+    home.put(NAS, "a/text", "later").await;
+    mv(&home.on(NAS), "a", "b").await;
+    mv(&home.on(NAS), "b", "c").await;
+    home
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_early_reaches_the_former_names_of_a_folder_and_no_other_folder() {
+    for line in ["rm --now --yes c", "forget c --before now --yes"] {
+        for (is_reused, is_removed_again) in [(false, false), (true, false), (true, true)] {
+            let mut home = renamed_twice().await;
+            let (secret, _) = home.stat(NAS, "c@1/text").await;
+            if is_reused {
+                home.write(NAS, "new/text", "unrelated");
+                home.add(NAS, "new", json!({ "name": "a" })).await;
+            }
+            if is_removed_again {
+                home.rm(NAS, "a").await;
+            }
+            run(&mut home, NAS, line).await;
+            home.wait_until_freed(&secret).await;
+            if is_removed_again {
+                home.restore(NAS, "a").await;
+            }
+            assert_eq!(home.on(DESK).cat("a/text").await.ok().as_deref(), is_reused.then_some("unrelated"), "{line}");
+            assert_eq!(home.on(DESK).cat("c/text").await.is_ok(), line.starts_with("forget"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgetting_nothing_leaves_the_former_names() {
+    let mut home = renamed_twice().await;
+    run(&mut home, NAS, "forget c --before 1y --yes").await;
+    home.restore(NAS, "a").await;
+    home.wait_for_file("a@1/text", "secret").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_a_former_name_leaves_the_folder() {
+    let home = renamed_twice().await;
+    home.rm_now(NAS, "b").await;
+    home.wait_for_gc_cycle().await;
+    home.wait_for_file("c@1/text", "secret").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_early_names_a_former_name_that_another_machine_keeps() {
+    let mut home = renamed_twice().await;
+    mv(&home.on(DESK), "c", "d").await;
+    let printed = try_run(&mut home, DESK, "rm --now --yes d").await.expect("it is removed");
+    for former in ["a", "b", "c"] {
+        assert!(printed.contains(&format!("stay in the trash as {former}")), "{printed}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

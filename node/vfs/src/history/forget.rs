@@ -95,7 +95,7 @@ impl History {
         dropped.extend(gone);
         staying.extend(kept);
 
-        let others: BTreeSet<_> =
+        let mut others: BTreeSet<_> =
             dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.names().local()).collect();
         let is_head = |old: &Publication| line.heads().any(|head| head.version_key() == old.version_key());
         let is_released = |old: &Publication| old.time_milliseconds < milliseconds && !is_head(old);
@@ -122,6 +122,11 @@ impl History {
             self.ask_for_overwrite().await;
         }
         drop(publisher);
+        if mode == ForgetMode::Drop {
+            let former = self.former_names_to_forget(line, milliseconds).await?;
+            others.extend(self.drop_former_names(&former, milliseconds).await?.into_values().flatten());
+            others.remove(&self.names().local());
+        }
 
         // The manifests of the dropped versions are still readable during the grace period.
         let mut tally = ChunkTally::default();

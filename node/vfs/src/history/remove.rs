@@ -68,7 +68,7 @@ impl History {
     }
 
     /// Moves the timeline of `current` to the trash, including this machine's acknowledged writes. With `now`, this
-    /// machine's versions are withdrawn immediately, and its pin is removed.
+    /// machine's versions are withdrawn immediately, also under the folder's former names, and its pin is removed.
     ///
     /// # Errors
     /// Fails if it was removed already, or if the store fails.
@@ -79,6 +79,12 @@ impl History {
             self.release_held(&current.subject(), &|_| true).await?;
         }
         let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
+        let mut remarks = Vec::new();
+        // The former names go first, because a command that is repeated after a crash finds them through this one.
+        if let Some(line) = self.names().writable(&name).timeline_of(&current).filter(|_line| now) {
+            let staying = self.drop_former_names(&self.names().folder_of(line).await.former, u64::MAX).await?;
+            remarks.extend(staying.into_keys().map(VersionRemark::FormerNameStays));
+        }
         let volume = self.writer().volume(&name);
         let mut publisher = volume.publisher.lock().await;
         // A journal that cannot be published must not block the removal. Its files are saved under another name.
@@ -87,7 +93,7 @@ impl History {
         let receipt = if now { self.with_way_back(&name, withdraw).await? } else { withdraw.await? };
         self.deps.store.remove_records(&name_key(RecordKind::Date, &name, &[])).await?;
         self.deps.store.remove_records(&name_key(RecordKind::Rewrites, &name, &[])).await?;
-        Ok(receipt)
+        Ok(Receipt { remarks, ..receipt })
     }
 
     async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {

@@ -6,7 +6,36 @@ use p2p_protocol::catalogue::{Publication, Timeline};
 
 use super::Names;
 
+/// A stored folder: a timeline, and the timelines under its former names that rename notes connect to it.
+///
+/// A rename copies the history, so whatever deletes from the history must reach the former timelines too. Their names
+/// may have been reused, so it must act on the timelines and not on the names.
+#[derive(Debug)]
+pub(crate) struct StoredFolder {
+    pub(crate) line: Timeline,
+    /// The former timelines that are still in the trash.
+    pub(crate) former: Vec<Timeline>,
+}
+
 impl Names {
+    /// Returns the folder whose last timeline is `line`.
+    pub(crate) async fn folder_of(&self, line: &Timeline) -> StoredFolder {
+        self.deps.catalogue.caught_up().await;
+        let mut former = Vec::new();
+        for old in self.trashed().await {
+            if old != *line
+                && self.deps.catalogue.rename_of(&old).is_some()
+                && self
+                    .last_of_renames(&old)
+                    .await
+                    .is_some_and(|last| last.includes(line.current()) && last.current().name == line.current().name)
+            {
+                former.push(old);
+            }
+        }
+        StoredFolder { line: line.clone(), former }
+    }
+
     /// Follows the renames of `line`, and returns the current version under the final name, unless that name was
     /// removed.
     pub async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {

@@ -150,6 +150,20 @@ fn the_first_ten_handovers_of_a_file_and_the_last_are_kept_for_each_day() {
 }
 
 #[test]
+fn whole_batches_of_one_deletion_both_keep_a_valid_name() {
+    let entry = |content: &[u8]| TrashEntry {
+        batch: BatchName::parse("7-5-100-1").expect("a batch"),
+        path: Vec::new(),
+        link: ChildLink { cid: Cid::of(Codec::Raw, content), tsize: 1 },
+        attributes: None,
+        wrapped_key: None,
+    };
+    let (edits, _) = plan_edits(&[], vec![&entry(b"a"), &entry(b"b"), &entry(b"a")], &|_| false, 100);
+    let puts = edits.iter().filter(|edit| matches!(edit, TreeEdit::Put { .. })).flat_map(TreeEdit::paths);
+    assert_eq!(Vec::from_iter(puts.map(|path| path.join("/"))), ["7-5-100-1", "7-6-100-1"]);
+}
+
+#[test]
 fn batches_enter_once_and_leave_when_they_are_over() {
     let batch = |(version, since)| BatchName {
         version,

@@ -64,4 +64,6 @@ pub enum VersionRemark {
     FolderStays(Option<std::path::PathBuf>),
     /// The earlier versions went to the trash together with the given name.
     HistoryStays(String),
+    /// Versions of the removed folder stay in the trash under this former name.
+    FormerNameStays(String),
 }

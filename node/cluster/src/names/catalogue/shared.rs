@@ -203,6 +203,16 @@ impl CataloguePublisher {
         Ok(removal)
     }
 
+    /// Ends the trash period of `line` for the versions of this node and of locked-out machines. Other timelines of the
+    /// name stay.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn empty_trash_of(&self, line: &Timeline) -> Result<()> {
+        self.empty_trash(line.current().subject(), vec![line.current().clone()]).await
+    }
+
     /// Makes the content of `version`, which may be a trash marker or a removal, the only head of its timeline.
     ///
     /// # Errors

@@ -95,12 +95,10 @@ impl Catalogue {
 
     /// Drops this node's snapshots of the versions whose number is less than `below`. Snapshots taken before deletions
     /// use the bound `deleted_below` instead.
-    pub(super) async fn forget_snapshots(
-        &self,
-        name: &str,
-        below: u64,
-        deleted_below: u64,
-    ) -> Result<(), PublishError> {
+    ///
+    /// # Errors
+    /// As [`publish`](CataloguePublisher::publish).
+    pub async fn forget_snapshots(&self, name: &str, below: u64, deleted_below: u64) -> Result<(), PublishError> {
         for (series, below) in SnapshotSeries::OF_VERSIONS.into_iter().zip([below, below, deleted_below]) {
             let own = self.ledger.read_own(&EntrySubject::Name(series.name(name)));
             let staying = own.versions().filter(|of| of.is_snapshot() && of.shown_number() >= below);

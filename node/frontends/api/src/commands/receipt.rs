@@ -58,6 +58,10 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
             VersionRemark::HistoryStays(old) => {
                 format!("Earlier versions are not moved: they go to the trash as {old}.")
             }
+            VersionRemark::FormerNameStays(old) => format!(
+                "Some versions of {name} from before it was renamed stay in the trash as {old}, until their trash \
+                 period ends."
+            ),
             VersionRemark::Unsealed => format!(
                 "This version of {name} is not encrypted. To encrypt it and allow edits again, get it and add it with \
                  --name."

@@ -189,13 +189,12 @@ impl Erasing<'_> {
     /// Returns an unpublished erasure of `paths` that covers every version of `line`.
     async fn draft_erasure(&self, line: &Timeline, paths: ErasedPaths) -> PathErasure {
         let catalogue = &self.deps.catalogue;
-        let mut former = Vec::new();
-        for old in self.names().trashed().await.iter().filter(|old| *old != line) {
-            let is_renamed = self.names().last_of_renames(old).await.is_some_and(|last| last == *line);
-            if is_renamed || old.current().name == line.current().name {
-                former.push(RequestedFolder::of(old));
-            }
-        }
+        let folder = self.names().folder_of(line).await;
+        let mut former = self.names().trashed().await;
+        former.retain(|old| {
+            folder.former.contains(old) || *old != folder.line && old.current().name == line.current().name
+        });
+        let former = former.iter().map(RequestedFolder::of).collect();
         let mut known = BTreeMap::new();
         for version in line.versions() {
             known.entry(version.publisher.to_string()).or_insert(version.version);

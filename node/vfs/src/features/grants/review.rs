@@ -125,6 +125,14 @@ impl Features {
                 Some(moved) if moved.name.as_ref() == Some(&name) && successor.includes(&moved) => {
                     let since = line.current().version.saturating_add(1);
                     anchor = bound_to(anchor.starting_at_number(since), successor);
+                    // The rename has also given numbers above `since` to the snapshots from before the grant.
+                    if anchor.first_version().0.is_none()
+                        && anchor.time.is_some()
+                        && let Some(oldest) =
+                            successor.versions().iter().rfind(|old| old.is_content() && old.version >= since)
+                    {
+                        anchor = anchor.starting_at(oldest);
+                    }
                     line = successor;
                     *trail = None;
                 }

@@ -65,7 +65,7 @@ impl BatchName {
     }
 
     /// Returns the fields that stay when a batch is linked again, or moves to another name.
-    fn deletion(&self) -> (u64, u64, usize, BatchKind) {
+    pub fn deletion(&self) -> (u64, u64, usize, BatchKind) {
         (self.version, self.removed_milliseconds, self.depth, self.kind)
     }
 
@@ -114,19 +114,23 @@ pub fn plan_edits(
         if over(&entry.batch) || linked.contains(&entry.batch.deletion()) {
             continue;
         }
-        let mut path = entry.batch.locate(&entry.path);
         // Machines that were apart may have given one number to versions that differ at this path. The name of a
-        // conflicted copy tells the user, and `erase`, that both are the same file.
-        let mut seconds = entry.batch.removed_milliseconds / 1000;
-        let name = path[entry.path.len()].clone();
-        let place = |path: &TreePath| (entry.batch.deletion(), path[1..].to_vec());
-        while placed.get(&place(&path)).is_some_and(|root| *root != entry.link.cid) {
-            path[entry.path.len()] = copy_name(&name, "another machine", seconds);
+        // conflicted copy tells the user, and `erase`, that both are the same file. A whole batch must keep a name that
+        // parses, so it gets the next millisecond instead.
+        let mut batch = entry.batch.clone();
+        let mut path = entry.path.clone();
+        let mut seconds = batch.removed_milliseconds / 1000;
+        while placed.get(&(batch.deletion(), path.clone())).is_some_and(|root| *root != entry.link.cid) {
+            match path.last_mut().zip(entry.path.last()) {
+                Some((last, name)) => *last = copy_name(name, "another machine", seconds),
+                None => batch.removed_milliseconds += 1,
+            }
             seconds += 1;
         }
-        if placed.insert(place(&path), entry.link.cid).is_some() {
+        if placed.insert((batch.deletion(), path.clone()), entry.link.cid).is_some() {
             continue;
         }
+        let path = batch.locate(&path);
         edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
         edits.push(TreeEdit::Put { path: path.clone(), link: entry.link, taken: WhenTaken::KeepBoth });
         if let Some(link) = entry.attributes {
