@@ -45,8 +45,10 @@ fn promise_of(command: &str) -> Option<Promise> {
         "backup add" | "backup prune" | "backup rm" | "backup restore" => Promise::Outside,
         "friend add" | "friend relay" | "friend rewind" | "friend rm" => Promise::Outside,
         "get" | "cat" | "export" | "ls" | "find" | "stat" | "history" | "diff" | "du" | "watch" | "peers" | "open"
-        | "connect" | "daemon" | "mount" | "pin" | "unpin" | "gc" | "verify" | "completions" | "network show"
-        | "network code" | "backup verify" | "service install" | "service uninstall" => Promise::NoChange,
+        | "dht" | "connect" | "daemon" | "mount" | "pin" | "unpin" | "gc" | "verify" | "completions"
+        | "network show" | "network code" | "backup verify" | "service install" | "service uninstall" => {
+            Promise::NoChange
+        }
         _ => return None,
     })
 }
