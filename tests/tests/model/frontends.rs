@@ -370,7 +370,14 @@ async fn upload_archive(client: &Client, name: &str, content: &str) -> Answer<()
 pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
     // Odd-numbered machines are written through the URL for Nextcloud clients, with a device's own login.
-    let device = (step.machine % 2 == 1).then(|| client.new_device(&[], false).1);
+    let mut device = (step.machine % 2 == 1).then(|| client.new_device(&[], false).1);
+    // A device replaces only a file that it has read. Otherwise both files would be kept.
+    if let Some(password) = &device {
+        let get = format!("GET /remote.php/webdav/{}/{}", step.name, step.path);
+        if client.http(Login::App(password), &get, "").await.is_err_and(|failure| failure.status != Some(404)) {
+            device = None;
+        }
+    }
     let login = device.as_deref().map_or(Login::Drive, Login::App);
     let top = if device.is_some() { "remote.php/webdav" } else { "dav" };
     let file = format!("/{top}/{}/{}", step.name, step.path);
