@@ -13,7 +13,7 @@ impl Writer {
         Ok(self.confirm(Receipt::of(removal), CopyWait::default()).await)
     }
 
-    /// Publishes a trash marker, or a final removal if it is wanted `now` or if there is no trash.
+    /// Publishes the version that moves a name to the trash. With `now`, or without a trash, it removes the name.
     pub(crate) async fn publish_removal(&self, current: Publication, now: bool) -> Result<Publication> {
         let catalogue = &self.deps.catalogue;
         let removed = if !self.names().shares_names() {

@@ -1,7 +1,7 @@
 //! Decides which versions, snapshots and trash batches a request covers.
 //!
 //! It covers what each machine wrote before it saw the request, so a later file at the same path stays. Snapshots and
-//! the trash record only version numbers, so the rule is a highest number per publisher.
+//! trash batches from before 0.7 record only version numbers, so the rule is a highest number per publisher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ pub(super) struct CoveredVersion {
     pub(super) kept: Publication,
     /// The highest version number that the request covers in it.
     pub(super) last: u64,
-    /// Whether it is a stranger's snapshot or trash tree. Those record no timeline, and may mix the files of both
-    /// folders, so an entry is erased only if it has the erased content too.
+    /// Whether it is a stranger's snapshot or trash tree. Those are not matched by timeline, and may mix the files of
+    /// both folders, so an entry is erased only if it has the erased content too.
     pub(super) is_mixed: bool,
 }
 
