@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::advance;
 
 use crate::{
-    advice::{try_run, with_date},
+    advice::{run, try_run, with_date},
     client::{Client, Login},
     household::{DESK, Household, NAS, until},
     machines::Machine,
@@ -222,4 +222,55 @@ fn snapshots_and_the_trash_show_a_guest_only_what_descends_from_its_first_versio
         assert_eq!(found_by(&guest, &home.on(NAS), "letter").await, [""; 0]);
         assert!(found_by(&guest, &home.on(NAS), "draft").await.contains(&"the trash".to_owned()));
     });
+}
+
+#[test]
+fn a_rename_and_back_shows_a_guest_no_further_version() {
+    for is_pruned in [false, true] {
+        with_date(async |date| {
+            let mut home = Household::found(2).await;
+            home.write(NAS, "School/letter", "private");
+            home.save(NAS, "School", "first").await;
+            home.wait_for_file("School/text", "first").await;
+            let next_days = async |home: &Household| {
+                let later = since_epoch() + Duration::from_hours(48);
+                advance(Duration::from_hours(48)).await;
+                date.set(later);
+                home.settled().await;
+            };
+            next_days(&home).await;
+            home.machines.move_to(DESK, 1);
+            home.rm(NAS, "School/letter").await;
+            let grants = vec![home.on(NAS).node.fs().anchor_name("School").await.expect("it exists")];
+            let scope = LoginScope { only: vec!["School".to_owned()], grants, ..LoginScope::default() };
+            let (guest, _) = home.on(NAS).new_device_with("tablet", scope);
+            assert!(!found_by(&guest, &home.on(NAS), "text").await.is_empty());
+
+            // The desk's versions have higher numbers than the guest's first, and still have the letter.
+            for number in 1..4 {
+                home.put(DESK, "School/sums", &number.to_string()).await;
+            }
+            home.put(NAS, "School/text", "second").await;
+            home.machines.move_to(DESK, 0);
+            home.wait_for_file("School/sums", "3").await;
+            home.wait_for_file("School/text", "second").await;
+            if is_pruned {
+                for number in 4..18 {
+                    home.put(NAS, "School/sums", &number.to_string()).await;
+                }
+                next_days(&home).await;
+                home.put(NAS, "School/sums", "18").await;
+                let history = async || home.on(NAS).history("School").await.expect("it exists");
+                until("it is pruned", async || history().await.iter().any(|line| line.snapshot)).await;
+            }
+            assert_eq!(found_by(&guest, &home.on(NAS), "letter").await, [""; 0], "pruned: {is_pruned}");
+
+            for line in ["mv School College", "mv College School"] {
+                run(&mut home, NAS, line).await;
+                home.settled().await;
+            }
+            assert_eq!(found_by(&guest, &home.on(NAS), "letter").await, [""; 0], "pruned: {is_pruned}");
+            assert!(!found_by(&guest, &home.on(NAS), "sums").await.is_empty(), "pruned: {is_pruned}");
+        });
+    }
 }

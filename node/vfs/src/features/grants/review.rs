@@ -123,15 +123,9 @@ impl Features {
             };
             match self.names().renamed_to(line).await {
                 Some(moved) if moved.name.as_ref() == Some(&name) && successor.includes(&moved) => {
-                    let since = line.current().version.saturating_add(1);
-                    anchor = bound_to(anchor.starting_at_number(since), successor);
-                    // The rename has also given numbers above `since` to the snapshots from before the grant.
-                    if anchor.first_version().0.is_none()
-                        && anchor.time.is_some()
-                        && let Some(oldest) =
-                            successor.versions().iter().rfind(|old| old.is_content() && old.version >= since)
-                    {
-                        anchor = anchor.starting_at(oldest);
+                    match self.renamed_back(&anchor, line, successor) {
+                        Some(renumbered) => anchor = renumbered,
+                        None => return Ok(ReviewedAnchor::ended(&anchor)),
                     }
                     line = successor;
                     *trail = None;
@@ -157,6 +151,47 @@ impl Features {
             GrantState::Active => ReviewedAnchor { anchor, version: Some(head.clone()) },
             GrantState::Sleeping => ReviewedAnchor::sleeping(&anchor),
             GrantState::Ended => ReviewedAnchor::ended(&anchor),
+        })
+    }
+
+    /// Binds an anchor in `line` to `successor`, which has renumbered copies of its versions. Returns `None` if the
+    /// grant may not see the current version.
+    fn renamed_back(&self, old: &PathAnchor, line: &Timeline, successor: &Timeline) -> Option<PathAnchor> {
+        let since = line.current().version.saturating_add(1);
+        let mut anchor = bound_to(old.clone().starting_at_number(since), successor);
+        if old.time.is_none() {
+            return Some(anchor);
+        }
+        let oldest_from =
+            |number| successor.versions().iter().rfind(|copy| copy.is_content() && copy.version >= number);
+        // The rename has also given numbers above `since` to the snapshots from before the grant.
+        if anchor.first_version().0.is_none()
+            && let Some(oldest) = oldest_from(since)
+        {
+            anchor = anchor.starting_at(oldest);
+        }
+        // Only the grant of a whole folder opens earlier versions.
+        if !old.path.is_empty() || old.root.is_some() {
+            return Some(anchor);
+        }
+
+        // The copies form one line, in which a concurrent version seems to descend from the grant's first version.
+        let kept_in = |line: &Timeline| {
+            let versions = line.versions().iter().filter(|version| version.is_content()).cloned();
+            let (periodic, before_deletions) = self.deps.catalogue.snapshots_by_purpose(line);
+            Vec::from_iter(versions.chain(periodic).chain(before_deletions))
+        };
+        let identity = |version: &Publication| (version.root, version.time_milliseconds);
+        let was_shown: HashMap<_, _> = kept_in(line).iter().map(|kept| (identity(kept), old.precedes(kept))).collect();
+        if was_shown.get(&identity(successor.current())) == Some(&false) {
+            return None;
+        }
+        let is_later = |copy: &Publication| copy.time_milliseconds > line.current().time_milliseconds;
+        let is_hidden = |copy: &Publication| !was_shown.get(&identity(copy)).copied().unwrap_or(is_later(copy));
+        let hidden = kept_in(successor).into_iter().filter(|copy| is_hidden(copy) && copy.version >= anchor.since);
+        Some(match hidden.map(|copy| copy.version).max() {
+            Some(last) => anchor.starting_at(oldest_from(last.saturating_add(1)).unwrap_or(successor.current())),
+            None => anchor,
         })
     }
 
