@@ -42,7 +42,7 @@ pub use lineage::{BaseVersion, Lineage, ShortPublisher, SoleWriter, TimelineOrig
 pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
 pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
-pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
+pub use republish::{DirectoryCopy, DisplacedPublication, RepublishOrder, floor_of, republish};
 pub use revision::Revision;
 pub use role::{Note, Role, RoleMark};
 pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};

@@ -5,14 +5,15 @@
 //! to keep) set by one copy drops versions of the other. Publications lost in this way are *displaced*. [`republish`]
 //! publishes their content again under new version numbers.
 //!
+//! The two copies count as two machines: the content of one is republished beside the other's, as a conflicting head.
+//!
 //! # Bounds
 //!
-//! Content that some retained version still has is republished only to make the most recently added content current,
-//! and doing so never raises the floor. Only one of two running copies may do this (see [`RepublishOrder::Unordered`]).
-//! Otherwise each copy's latest version could keep taking the number that the other copy has just given to displaced
-//! content.
+//! Content that some retained version still has is republished only to make a copy's latest content a head, and doing
+//! so never raises the floor. Only one of two running copies may do this (see [`RepublishOrder::Unordered`]). Otherwise
+//! each copy's latest version could keep taking the number that the other copy has just given to displaced content.
 
-use super::Publication;
+use super::{Publication, shared_name::MAX_SPARES};
 
 /// A publication of this node that the merged catalogue does not retain, because another copy of the data directory
 /// published conflicting versions.
@@ -22,6 +23,17 @@ pub struct DisplacedPublication {
     pub publication: Publication,
     /// Where the publication belongs relative to the retained versions.
     pub order: RepublishOrder,
+    /// The copy that wrote it.
+    pub written_by: DirectoryCopy,
+}
+
+/// The copy of a data directory that wrote a version with this node's identity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DirectoryCopy {
+    /// This data directory, or one that it was restored from, before the backup was made.
+    This,
+    /// Another copy. The version has arrived from the network.
+    Other,
 }
 
 /// The order of a displaced publication relative to the retained versions.
@@ -44,53 +56,29 @@ pub fn floor_of(version: u64, keep: u64, current_floor: u64) -> u64 {
 }
 
 /// Returns the publications to issue, in order, to restore the content of `displaced`. `retained` holds the entry's
-/// versions, newest first, and `floor` is its current floor.
-pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<DisplacedPublication>) -> Vec<Publication> {
-    displaced.sort_by_key(|displaced| time_key(&displaced.publication));
+/// versions, newest first, the first of which `current_by` wrote. `floor` is the entry's current floor.
+pub fn republish(
+    retained: &[Publication],
+    floor: u64,
+    current_by: DirectoryCopy,
+    displaced: Vec<DisplacedPublication>,
+) -> Vec<Publication> {
     let current = retained.first();
+    let (rivals, same): (Vec<_>, Vec<_>) = displaced
+        .into_iter()
+        .partition(|displaced| displaced.written_by != current_by && current.is_some_and(Publication::is_content));
     let mut plan = RepublishPlan {
+        retained,
+        current: current.cloned(),
+        is_beside: false,
         version: current.map_or(0, |current| current.version),
         floor,
-        current,
         publications: Vec::new(),
     };
-    // A removal or trash marker is republished only if it is known to be newer than all retained versions.
-    let unordered = displaced.iter().filter(|displaced| {
-        !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
-    });
-    for DisplacedPublication { publication, .. } in unordered.clone() {
-        let is_same = |other: &Publication| other.has_same_content(publication);
-        let removed_since =
-            current.is_some_and(|current| !current.is_content() && time_key(current) > time_key(publication));
-        if !removed_since && !retained.iter().chain(&plan.publications).any(is_same) {
-            plan.push(publication, 0);
-        }
-    }
-    let mut by_time = unordered
-        .filter(|displaced| displaced.order == RepublishOrder::ByTime)
-        .map(|displaced| &displaced.publication)
-        .peekable();
-    if by_time.peek().is_some()
-        && let Some(latest) = by_time.chain(current).max_by_key(|publication| time_key(publication))
-        && plan.publications.last().or(current).is_some_and(|top| !top.has_same_content(latest))
-    {
-        plan.push(latest, 0);
-    }
-    displaced.sort_by_key(|displaced| displaced.publication.version);
-    for DisplacedPublication { publication, order } in &displaced {
-        let RepublishOrder::Newest(keep) = order else { continue };
-        let is_redundant = match plan.publications.last().or(current) {
-            Some(before) => before.has_same_content(publication),
-            None => publication.removed,
-        };
-        if !is_redundant {
-            // The floor can be computed from version numbers only if a single machine writes the name, so that the
-            // numbers are consecutive. Otherwise all versions are kept here, and the next add drops the excess.
-            let is_plain = retained.iter().chain([publication]).all(|version| version.lineage.is_empty())
-                && retained.windows(2).all(|pair| pair[0].version - 1 == pair[1].version);
-            plan.push(publication, if is_plain { *keep } else { 0 });
-        }
-    }
+    plan.restore(same);
+    plan.current = plan.top().cloned();
+    plan.is_beside = true;
+    plan.restore(rivals);
     plan.publications
 }
 
@@ -101,29 +89,87 @@ fn time_key(publication: &Publication) -> (u64, [u8; crate::cid::CID_BYTES]) {
 
 /// The publications to issue, with the version number and floor of the last publication so far.
 struct RepublishPlan<'a> {
-    /// The highest retained version.
-    current: Option<&'a Publication>,
+    /// The entry's versions, newest first.
+    retained: &'a [Publication],
+    /// The highest version before the publications that are being restored.
+    current: Option<Publication>,
+    /// Whether those publications come from another copy of the data directory than `current`.
+    is_beside: bool,
     version: u64,
     floor: u64,
     publications: Vec<Publication>,
 }
 
 impl RepublishPlan<'_> {
+    fn top(&self) -> Option<&Publication> {
+        self.publications.last().or(self.retained.first())
+    }
+
+    /// Adds the publications that restore `displaced`, all of which one copy wrote.
+    fn restore(&mut self, mut displaced: Vec<DisplacedPublication>) {
+        displaced.sort_by_key(|displaced| time_key(&displaced.publication));
+        let (retained, current) = (self.retained, self.current.clone());
+        // A removal or trash marker is republished only if it is known to be newer than all retained versions.
+        let unordered = displaced.iter().filter(|displaced| {
+            !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
+        });
+        for DisplacedPublication { publication, .. } in unordered.clone() {
+            let is_same = |other: &Publication| other.has_same_content(publication);
+            let removed_since = current
+                .as_ref()
+                .is_some_and(|current| !current.is_content() && time_key(current) > time_key(publication));
+            if !removed_since && !retained.iter().chain(&self.publications).any(is_same) {
+                self.push(publication, 0);
+            }
+        }
+        let mut by_time = unordered
+            .filter(|displaced| displaced.order == RepublishOrder::ByTime)
+            .map(|displaced| &displaced.publication)
+            .peekable();
+        let competitor = current.as_ref().filter(|_| !self.is_beside);
+        if by_time.peek().is_some()
+            && let Some(latest) = by_time.chain(competitor).max_by_key(|publication| time_key(publication))
+            && self.top().is_some_and(|top| !top.has_same_content(latest))
+        {
+            self.push(latest, 0);
+        }
+        displaced.sort_by_key(|displaced| displaced.publication.version);
+        for DisplacedPublication { publication, order, .. } in &displaced {
+            let RepublishOrder::Newest(keep) = order else { continue };
+            let is_redundant = match self.top() {
+                Some(before) => before.has_same_content(publication),
+                None => publication.removed,
+            };
+            if !is_redundant {
+                // The floor can be computed from version numbers only if a single machine writes the name, so that the
+                // numbers are consecutive. Otherwise all versions are kept here, and the next add drops the excess.
+                let is_plain = retained.iter().chain([publication]).all(|version| version.lineage.is_empty())
+                    && retained.windows(2).all(|pair| pair[0].version - 1 == pair[1].version);
+                self.push(publication, if is_plain { *keep } else { 0 });
+            }
+        }
+    }
+
     fn push(&mut self, publication: &Publication, keep: u64) {
+        // A folder's base still has the old number. A higher one shows that it does not include the spared versions.
+        if self.is_beside {
+            self.version = self.version.max(publication.version);
+        }
         let continued = publication.continued().map(|(_, number)| number).fold(self.version, u64::max);
         // Only a forged version can reach `u64::MAX`, which leaves no number to use.
         let Some(version) = continued.checked_add(1) else { return };
         self.version = version;
         let mut lineage = publication.lineage.clone();
         // Two kinds of publication must not replace the current head. An edit is outdated apart from the paths that it
-        // changed, so it stays a concurrent head until its changes are rebased. A whole tree replaces its publisher's
-        // own versions, but must not hide the changes that those versions merged from other machines.
+        // changed, so it stays a concurrent head until its changes are rebased. A whole tree replaces the versions of
+        // its own data directory, but must not hide another copy's, or changes that were merged from other machines.
         let hides_others = |current: &Publication| {
-            publication.is_content()
-                && current.continued().any(|place| current.includes(place) && !publication.includes(place))
+            let is_hidden = |place| current.includes(place) && !publication.includes(place);
+            publication.is_content() && (self.is_beside || current.continued().any(is_hidden))
         };
         let is_outdated = |current: &&Publication| publication.terms().is_edit || hides_others(current);
-        match self.current.filter(|current| current.is_content()).filter(is_outdated) {
+        let current = self.current.as_ref().filter(|current| current.is_content());
+        match current.filter(is_outdated) {
             Some(current) if current.root != publication.root => {
                 lineage.spares.insert(current.place());
                 lineage.yields = true;
@@ -131,6 +177,10 @@ impl RepublishPlan<'_> {
             _ if publication.removed => self.floor = version,
             _ => self.floor = floor_of(version, keep, self.floor),
         }
+        // The publisher's other heads are listed by the current version, and a higher number alone would replace them.
+        let inherited = current.iter().filter(|_| publication.is_content()).flat_map(|current| &current.lineage.spares);
+        let inherited = inherited.filter(|spared| spared.0 == publication.place().0).rev();
+        lineage.spares.extend(inherited.take(MAX_SPARES.saturating_sub(lineage.spares.len())));
         self.publications.push(Publication { version, floor: self.floor, lineage, ..publication.clone() });
     }
 }
@@ -141,7 +191,11 @@ mod tests {
 
     use proptest::{collection::vec, prelude::*};
 
-    use super::{super::signed::tests::publication, *};
+    use super::{
+        super::signed::tests::publication,
+        DirectoryCopy::{Other, This},
+        *,
+    };
     use crate::{
         ChunkRef, Cid, Codec,
         catalogue::{EntryVersions, RetainedVersion, VersionOutcome},
@@ -161,7 +215,7 @@ mod tests {
     }
 
     fn with_order(publication: Publication, order: RepublishOrder) -> DisplacedPublication {
-        DisplacedPublication { publication, order }
+        DisplacedPublication { publication, order, written_by: This }
     }
 
     #[test]
@@ -173,16 +227,16 @@ mod tests {
             with_order(diary_version(106, 6, 1, 5), RepublishOrder::Newest(10)),
             with_order(diary_version(107, 7, 1, 6), RepublishOrder::Newest(10)),
         ];
-        assert_eq!(numbers(&republish(&retained, 21, added)), [(31, 22, 5), (32, 23, 6)]);
+        assert_eq!(numbers(&republish(&retained, 21, This, added)), [(31, 22, 5), (32, 23, 6)]);
         // Content equal to the current version creates no new version.
         assert_eq!(
-            republish(&retained, 21, vec![with_order(diary_version(30, 6, 1, 5), RepublishOrder::Newest(10))]),
+            republish(&retained, 21, This, vec![with_order(diary_version(30, 6, 1, 5), RepublishOrder::Newest(10))]),
             []
         );
         // A removal also becomes the newest version.
         let removal = Publication { removed: true, ..diary_version(5, 6, 6, 5) };
         assert_eq!(
-            numbers(&republish(&retained, 21, vec![with_order(removal, RepublishOrder::Newest(0))])),
+            numbers(&republish(&retained, 21, This, vec![with_order(removal, RepublishOrder::Newest(0))])),
             [(31, 31, 5)]
         );
     }
@@ -190,12 +244,14 @@ mod tests {
     #[test]
     fn old_content_is_republished_below_newer_content() {
         let retained = [diary_version(30, 30, 21, 1000), diary_version(29, 29, 21, 900)];
-        let plan = republish(&retained, 21, vec![with_order(diary_version(6, 6, 1, 500), RepublishOrder::ByTime)]);
+        let plan =
+            republish(&retained, 21, This, vec![with_order(diary_version(6, 6, 1, 500), RepublishOrder::ByTime)]);
         assert_eq!(numbers(&plan), [(31, 21, 500), (32, 21, 1000)]);
         // Later content becomes current, and retained content is not republished.
         let plan = republish(
             &retained,
             21,
+            This,
             vec![
                 with_order(diary_version(7, 6, 1, 2000), RepublishOrder::ByTime),
                 with_order(diary_version(29, 6, 1, 1), RepublishOrder::ByTime),
@@ -204,11 +260,49 @@ mod tests {
         assert_eq!(numbers(&plan), [(31, 21, 2000)]);
         // Content older than a removal stays removed.
         let removal = [Publication { removed: true, ..diary_version(30, 30, 30, 1000) }];
-        assert_eq!(republish(&removal, 30, vec![with_order(diary_version(6, 6, 1, 500), RepublishOrder::ByTime)]), []);
         assert_eq!(
-            numbers(&republish(&removal, 30, vec![with_order(diary_version(6, 6, 1, 1500), RepublishOrder::ByTime)])),
+            republish(&removal, 30, This, vec![with_order(diary_version(6, 6, 1, 500), RepublishOrder::ByTime)]),
+            []
+        );
+        assert_eq!(
+            numbers(&republish(
+                &removal,
+                30,
+                This,
+                vec![with_order(diary_version(6, 6, 1, 1500), RepublishOrder::ByTime)]
+            )),
             [(31, 30, 1500)]
         );
+    }
+
+    #[test]
+    fn each_copy_keeps_one_head() {
+        let (ours, theirs) = (diary_version(20, 2, 1, 500), diary_version(30, 2, 1, 100));
+        let of_other =
+            |publication| DisplacedPublication { publication, order: RepublishOrder::ByTime, written_by: Other };
+        let heads = |retained: &[Publication], plan: &[Publication]| {
+            let all = Vec::from_iter(retained.iter().chain(plan));
+            let heads = all.iter().filter(|version| !all.iter().any(|later| later.continues(version)));
+            BTreeSet::from_iter(heads.map(|head| head.time_milliseconds))
+        };
+
+        // Either version wins the number.
+        let both = vec![with_order(ours.clone(), RepublishOrder::ByTime), of_other(theirs.clone())];
+        for (winner, current_by) in [(&ours, This), (&theirs, Other)] {
+            let retained = [winner.clone()];
+            assert_eq!(heads(&retained, &republish(&retained, 1, current_by, both.clone())), [100, 500].into());
+        }
+
+        // A later version of the other copy replaces that copy's head only.
+        let mut retained = republish(std::slice::from_ref(&ours), 1, This, both);
+        retained.push(ours);
+        let plan = republish(&retained, 1, Other, vec![of_other(diary_version(31, 3, 1, 200))]);
+        assert_eq!(heads(&retained, &plan), [200, 500].into());
+
+        // A held-back add replaces neither head, and gets a higher number than it had.
+        let added = with_order(diary_version(21, 4, 4, 600), RepublishOrder::Newest(1));
+        let plan = republish(&retained, 1, Other, vec![added]);
+        assert_eq!((heads(&retained, &plan), numbers(&plan)), ([100, 500, 600].into(), vec![(5, 1, 600)]));
     }
 
     /// A model node: either one of two running copies of a data directory, or the peer that both are connected to.
@@ -218,37 +312,48 @@ mod tests {
         displaced: Vec<DisplacedPublication>,
         /// Whether this copy lets the other copy decide the order.
         defers: bool,
+        /// The roots that this copy has added, if it tells them from those of the other copy.
+        written: Option<Vec<Cid>>,
     }
 
     impl RepublishModel {
+        fn writer_of(&self, publication: &Publication) -> DirectoryCopy {
+            if self.written.as_ref().is_none_or(|written| written.contains(&publication.root)) { This } else { Other }
+        }
+
         fn retained(&self) -> Vec<Publication> {
             self.versions.iter().rev().map(|retained| retained.value.clone()).collect()
         }
 
         fn merge(&mut self, new: &Publication) -> VersionOutcome<Publication> {
-            let rank = |publication: &Publication| (publication.root.to_bytes(), publication.time_milliseconds);
+            // The order is total, as in the catalogue. Two copies may republish one content with different lineages.
+            let rank = |of: &Publication| (of.root.to_bytes(), of.time_milliseconds, of.lineage.encode());
             let retained = RetainedVersion { version: new.version, floor: new.floor, value: new.clone() };
             self.versions.merge(retained, |other| rank(new).cmp(&rank(other)))
         }
 
-        /// Merges a publication of this node's identity received from the network, and records the loser of a version
-        /// conflict.
+        /// Merges a publication of this node's identity received from the network, and records both sides of a version
+        /// conflict, as a node does.
         fn receive_own(&mut self, theirs: &Publication) {
             let ours = self.versions.get(theirs.version).map(|retained| retained.value.clone());
-            let conflicting = ours.filter(|ours| !ours.has_same_content(theirs));
-            let loser = match self.merge(theirs) {
-                VersionOutcome::Accepted(_) => conflicting,
-                VersionOutcome::Duplicate => None,
-                VersionOutcome::Obsolete => conflicting.map(|_| theirs.clone()),
-            };
-            let order = if self.defers { RepublishOrder::Unordered } else { RepublishOrder::ByTime };
-            self.displaced.extend(loser.map(|publication| DisplacedPublication { publication, order }));
+            if let Some(ours) = ours.filter(|ours| !ours.has_same_content(theirs)) {
+                let waiting = self.displaced.iter().map(|displaced| &displaced.publication);
+                let is_known = self.retained().iter().chain(waiting).any(|known| known.has_same_content(theirs));
+                let order = if self.defers || is_known { RepublishOrder::Unordered } else { RepublishOrder::ByTime };
+                for publication in [ours].into_iter().chain((!is_known).then(|| theirs.clone())) {
+                    let written_by = self.writer_of(&publication);
+                    self.displaced.push(DisplacedPublication { publication, order, written_by });
+                }
+            }
+            self.merge(theirs);
         }
 
         fn add(&mut self, content: u8, time: u64, keep: u64) {
             let version = self.versions.current().map_or(0, |current| current.version) + 1;
             let floor = floor_of(version, keep, self.versions.floor());
-            self.merge(&diary_version(content, version, floor, time));
+            let added = diary_version(content, version, floor, time);
+            self.written.iter_mut().for_each(|written| written.push(added.root));
+            self.merge(&added);
         }
 
         /// Runs a catalogue sync with `member`, republishes displaced content, and returns the number of republished
@@ -256,7 +361,9 @@ mod tests {
         fn catalogue_sync(&mut self, member: &mut Self) -> usize {
             member.retained().iter().for_each(|theirs| self.receive_own(theirs));
             self.retained().iter().for_each(|ours| drop(member.merge(ours)));
-            let plan = republish(&self.retained(), self.versions.floor(), std::mem::take(&mut self.displaced));
+            let retained = self.retained();
+            let current_by = retained.first().map_or(This, |current| self.writer_of(current));
+            let plan = republish(&retained, self.versions.floor(), current_by, std::mem::take(&mut self.displaced));
             plan.iter().for_each(|plan| drop(self.merge(plan)));
             plan.len()
         }
@@ -272,9 +379,11 @@ mod tests {
             steps in vec((0usize..2, any::<bool>(), 0u64..50), 0..40),
             keep in prop_oneof![Just(0u64), 1u64..4],
             yielding in 0usize..2,
+            is_private: bool,
         ) {
             let (mut copies, mut member) = ([RepublishModel::default(), RepublishModel::default()], RepublishModel::default());
             copies[yielding].defers = true;
+            copies.iter_mut().for_each(|copy| copy.written = is_private.then(Vec::new));
             let mut added = BTreeSet::new();
             for (number, (copy, adds, time)) in (0u8..).zip(steps) {
                 if adds {

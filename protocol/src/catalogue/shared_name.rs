@@ -19,6 +19,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+pub(super) use self::next::MAX_SPARES;
 pub use self::next::{NextVersion, VersionParent};
 use super::{NamePolicy, Publication, ShortPublisher, TimelineOrigin};
 use crate::PeerId;

@@ -102,18 +102,24 @@ fn restored_node_continues_after_its_last_published_version() {
     member.restart();
     let offline = [(33, "offline again"), (32, "offline too"), (31, "offline")];
     let offline = offline.map(|(version, content)| (version, content.to_owned()));
-    let expected: Vec<_> = offline.into_iter().chain((24..=30).rev().map(numbered)).collect();
+    let expected: Vec<_> = offline.into_iter().chain((21..=30).rev().map(numbered)).collect();
     wait_for_versions(&member, &expected);
     wait_for_versions(&node, &expected);
+    assert_eq!(member.run(["cat", "diary"]).ok().text(), "version 30", "the adds are not based on it");
 
     // While online, the node learns of its earlier publications before it publishes.
     restore(&mut node);
     node.restart();
     add(&node, &work, "online");
     let online = (34, "online".to_owned());
-    let expected: Vec<_> = [online].into_iter().chain(expected.into_iter().take(9)).collect();
+    // Ten versions are kept, beside the two heads that the add does not replace.
+    let expected: Vec<_> = [online].into_iter().chain(expected.into_iter().take(11)).collect();
     wait_for_versions(&member, &expected);
     wait_for_versions(&node, &expected);
+    assert_eq!(node.run(["cat", "diary"]).ok().text(), "version 30");
+
+    node.json(["add", "--name", "diary", "--replace", utf8(&work.join("online"))]);
+    assert_eq!(node.run(["cat", "diary"]).ok().text(), "online");
 }
 
 #[test]

@@ -41,6 +41,7 @@ mod renames;
 mod requests;
 mod rescue;
 mod rest;
+mod restored_machines;
 mod retention;
 mod retention_days;
 mod rewrites;

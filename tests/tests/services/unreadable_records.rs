@@ -160,7 +160,10 @@ async fn machine_works_on_without_its_bookkeeping_and_loses_none_of_the_bytes() 
     let spoiled = spoil(&mut home, &kinds).await;
 
     home.wait_for_file("docs/text", "first").await;
+    // Nothing shows any more that this directory wrote the version, or that the folder is based on it.
     home.save(NAS, "docs", "second").await;
+    assert_eq!(home.on(NAS).cat("docs/text").await.expect("it exists"), "first");
+    home.add(NAS, "docs", json!({ "name": "docs", "replace": true })).await;
     home.wait_for_file("docs/text", "second").await;
     home.wait_for_empty_trash().await;
     home.restart_with(NAS, |_| ()).await;

@@ -28,7 +28,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     admission::Membership,
-    catalogue::{DisplacedPublication, EntryKey, Lineage, Publication, SharedName},
+    catalogue::{EntryKey, Lineage, Publication, SharedName},
 };
 
 use super::{
@@ -221,9 +221,9 @@ impl CatalogueStaging<'_> {
 
     async fn finish(mut self) -> Result<(), MigrateError> {
         for displaced in stored_displaced(self.store, self.stored) {
-            let DisplacedPublication { publication, order } = displaced?;
-            let publication = self.rewrapped(publication);
-            if let Some(record) = self.signer.displaced(&DisplacedPublication { publication, order }) {
+            let mut displaced = displaced?;
+            displaced.publication = self.rewrapped(displaced.publication);
+            if let Some(record) = self.signer.displaced(&displaced) {
                 self.batch.push(record).await?;
             }
         }

@@ -32,7 +32,7 @@ impl Writer {
         let previous = shared.previous(&self.names().local(), parent)?;
         let mut base = match parent {
             VersionParent::Folder(base) if base.root == previous.root => base.clone(),
-            VersionParent::Unknown => BaseVersion::of(previous),
+            VersionParent::Unknown if !self.deps.catalogue.is_of_other_copy(previous) => BaseVersion::of(previous),
             _ => return None,
         };
         let current = shared.timeline_of(previous)?.current();

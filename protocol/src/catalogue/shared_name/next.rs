@@ -17,7 +17,7 @@ use crate::{
 /// Maximum number of origins, and of heads listed as not replaced (`Lineage::spares`), in a new lineage. Both lists fit
 /// in the encoded lineage even if all their numbers have the longest encoding.
 const MAX_ORIGINS: usize = 16;
-const MAX_SPARES: usize = 8;
+pub(in crate::catalogue) const MAX_SPARES: usize = 8;
 /// When a lineage must be shortened to fit, this many publishers with the lowest version numbers are kept in preference
 /// to the others.
 const KEPT_OLDEST: usize = 8;
@@ -137,6 +137,39 @@ impl SharedName {
             return Some(NextVersion::Unchanged(last.clone()));
         }
         Some(NextVersion::New(self.keeping(next, keep)))
+    }
+
+    /// Returns `parent`, restricted so that a whole tree hides no version that another copy of `local`'s data directory
+    /// wrote, unless it is based on that version. `is_of_other_copy` recognises those versions.
+    pub fn sparing_other_copies(
+        &self,
+        local: PeerId,
+        parent: VersionParent,
+        is_of_other_copy: impl Fn(&Publication) -> bool,
+    ) -> VersionParent {
+        let mut base = match (&parent, self.previous(&local, &parent)) {
+            (VersionParent::Folder(base), _) => base.clone(),
+            (VersionParent::Unknown, Some(last)) if is_of_other_copy(last) => BaseVersion::beside(last),
+            _ => return parent,
+        };
+        let number = base.versions.get(&(&local).into()).copied().unwrap_or(0);
+        let same_as_base =
+            Vec::from_iter(self.versions().filter(|same| same.root == base.root && !base.versions.is_empty()));
+        let is_in_base = |other: &Publication| {
+            let place = other.place();
+            // The base may still have the number that its version had before it was republished beside `other`.
+            let is_renumbered = same_as_base.iter().any(|same| same.publisher == local && same.version > number);
+            same_as_base.iter().any(|same| same.includes(place))
+                || other.version <= number && !base.spares.contains(&place) && !is_renumbered
+        };
+        let others = self.by(local).filter(|own| own.is_content() && is_of_other_copy(own));
+        let lacking = Vec::from_iter(others.filter(|other| !is_in_base(other)));
+        for head in self.active().flat_map(Timeline::heads).filter(|head| head.publisher == local) {
+            if lacking.iter().any(|other| head.includes(other.place())) {
+                base.spare(head);
+            }
+        }
+        VersionParent::Folder(base)
     }
 
     /// Returns the retained version that content added by `local` is based on, or the closest substitute if that

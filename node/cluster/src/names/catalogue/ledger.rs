@@ -15,8 +15,9 @@ use p2p_node_util::lock;
 use p2p_protocol::{
     PeerId,
     catalogue::{
-        CatalogueLimits, CatalogueMap, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome, MergeReport,
-        Publication, PublicationId, PublisherClass, Role, SignedBytesSource as _, SignedPublication, VersionKey,
+        CatalogueLimits, CatalogueMap, DirectoryCopy, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome,
+        MergeReport, Publication, PublicationId, PublisherClass, Role, SignedBytesSource as _, SignedPublication,
+        VersionKey,
     },
     reconcile::{Fingerprint, IdBound, IdRanges as _},
 };
@@ -94,6 +95,21 @@ pub(super) struct LedgerState {
     /// A superset of the names and unnamed roots that are in the trash. Bounded by the map, and pruned whenever the
     /// trash is listed.
     pub(super) maybe_trashed: HashSet<EntrySubject>,
+    /// The versions with this node's identity that another copy of the data directory wrote.
+    of_other_copies: HashSet<VersionKey>,
+}
+
+impl LedgerState {
+    fn written_by(&self, key: &VersionKey) -> DirectoryCopy {
+        if self.of_other_copies.contains(key) { DirectoryCopy::Other } else { DirectoryCopy::This }
+    }
+
+    fn set_written_by(&mut self, key: VersionKey, copy: DirectoryCopy) {
+        match copy {
+            DirectoryCopy::This => self.of_other_copies.remove(&key),
+            DirectoryCopy::Other => self.of_other_copies.insert(key),
+        };
+    }
 }
 
 /// Read access to the map, holding the ledger's lock.
@@ -122,7 +138,7 @@ impl Ledger {
         let mut map = CatalogueMap::with_limits(limits);
         map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let LoadedLog { position, last_own, marked, with_copies } =
+        let LoadedLog { position, last_own, marked, with_copies, of_other_copies } =
             load_map(&store, network_tag, (&local, &mut map)).await?;
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
@@ -145,6 +161,7 @@ impl Ledger {
                 position,
                 known: HashSet::new(),
                 maybe_trashed: marked,
+                of_other_copies,
             }),
             queued: Notify::new(),
             progress,
@@ -298,6 +315,11 @@ impl Ledger {
     /// Merges a publication from gossip or catalogue sync, first waiting if the write queue is full. It reaches the
     /// disk a few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
     pub(crate) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
+        self.receive_from(signed, DirectoryCopy::Other).await
+    }
+
+    /// Like [`receive`](Self::receive). If the publication has this node's identity, it comes from `source`.
+    pub(super) async fn receive_from(&self, signed: SignedPublication, source: DirectoryCopy) -> MergeOutcome {
         writer::wait_for_capacity(self).await;
         if self.is_spent(signed.publication()) {
             return MergeOutcome::Refused;
@@ -306,7 +328,7 @@ impl Ledger {
             return self.receive_for_departed(signed);
         }
         if signed.publication().publisher == self.local {
-            return self.receive_own(signed).await;
+            return self.receive_own(signed, source).await;
         }
         if !signed.is_on_behalf() {
             self.save_conflict(signed.publication()).await;
@@ -372,7 +394,7 @@ impl Ledger {
         if let Some(current) = &current {
             self.forget_repeated_add(&mut unconfirmed, current).await?;
         }
-        let published = self.sign_and_commit(publication).await?;
+        let published = self.sign_and_commit(publication, DirectoryCopy::This).await?;
         unconfirmed.record(&published, keep, self.position());
         Ok(self.copy_rules.apply(published))
     }
@@ -405,9 +427,10 @@ impl Ledger {
         if !self.map().has_space(&self.local, past.len() + 1) {
             return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
         }
-        let current = self.sign_and_commit(current).await?;
+        let current = self.sign_and_commit(current, DirectoryCopy::This).await?;
         let position = self.position();
-        let writes: Vec<_> = past.into_iter().map(|version| self.sign_and_commit(version)).collect();
+        let writes: Vec<_> =
+            past.into_iter().map(|version| self.sign_and_commit(version, DirectoryCopy::This)).collect();
         let written = join_all(writes).await;
         for version in written.iter().flatten() {
             unconfirmed.record(version, 0, self.position());
@@ -419,8 +442,12 @@ impl Ledger {
     }
 
     /// Signs a publication, writes it to disk, merges it and gossips it. Gossip is skipped until the first catalogue
-    /// sync. The caller must hold the `publishing` lock.
-    pub(super) async fn sign_and_commit(&self, publication: Publication) -> Result<Publication, PublishError> {
+    /// sync. `source` is the copy that its content comes from. The caller must hold the `publishing` lock.
+    pub(super) async fn sign_and_commit(
+        &self,
+        publication: Publication,
+        source: DirectoryCopy,
+    ) -> Result<Publication, PublishError> {
         let signed = self.sign(&publication)?;
         let (reply, stored) = oneshot::channel();
         {
@@ -429,9 +456,12 @@ impl Ledger {
             let (position, event) = (state.position + 1, self.event_of(&state, &publication, previous.as_ref()));
             state.position = position;
             self.own.record_position(position);
+            let written_by = self.writer_of_new(&state, &publication, source);
+            state.set_written_by(publication.version_key(), written_by);
             let value = PublicationRecord {
                 position,
                 event,
+                written_by,
                 network: self.network_tag,
                 signed_bytes: Bytes::copy_from_slice(signed.bytes()),
             };
@@ -501,9 +531,36 @@ impl Ledger {
         outcome
     }
 
-    /// Merges a publication and queues the change.
+    /// Returns the copy of the data directory that wrote a retained version.
+    pub(super) fn written_by(&self, version: &Publication) -> DirectoryCopy {
+        self.state().written_by(&version.version_key())
+    }
+
+    /// Returns the writer to record for `new`, which comes from `source`. Call it before the merge. A version keeps its
+    /// writer when it is signed again, as for a higher floor or an erasure.
+    fn writer_of_new(&self, state: &LedgerState, new: &Publication, source: DirectoryCopy) -> DirectoryCopy {
+        if new.publisher != self.local || !self.tells_copies_apart(new) {
+            return DirectoryCopy::This;
+        }
+        let old = state.map.version(&self.local, &new.key(), new.version, &self.lookup(&state.pending));
+        let is_same = old.is_some_and(|old| old.has_same_content(new) || old.is_other_revision_of(new));
+        if is_same { state.written_by(&new.version_key()) } else { source }
+    }
+
+    /// Returns whether the writer of `version` matters. Only a name in a private network can have several heads.
+    pub(super) fn tells_copies_apart(&self, version: &Publication) -> bool {
+        version.name.is_some() && version.is_ordinary() && self.shares_names()
+    }
+
+    /// Merges a publication that this data directory or another machine wrote, and queues the change.
     pub(super) fn merge(&self, signed: SignedPublication) -> MergeOutcome {
+        self.merge_from(signed, DirectoryCopy::This)
+    }
+
+    /// Merges a publication and queues the change. If it has this node's identity, it comes from `source`.
+    pub(super) fn merge_from(&self, signed: SignedPublication, source: DirectoryCopy) -> MergeOutcome {
         let mut state = self.state();
+        let written_by = self.writer_of_new(&state, signed.publication(), source);
         let (publisher, key) = (&signed.publication().publisher, signed.publication().key());
         let previous = state.map.get(publisher, &key, &self.lookup(&state.pending));
         let event = self.event_of(&state, signed.publication(), previous.as_ref());
@@ -516,9 +573,16 @@ impl Ledger {
             state.position += 1;
             let position = state.position;
             let event = event.filter(|_| *current);
+            state.set_written_by(key, written_by);
             write = Some((
                 key,
-                PublicationRecord { position, event, network: self.network_tag, signed_bytes: signed_bytes.clone() },
+                PublicationRecord {
+                    position,
+                    event,
+                    written_by,
+                    network: self.network_tag,
+                    signed_bytes: signed_bytes.clone(),
+                },
             ));
             if let Some(event) = event {
                 after_write = AfterWrite::Notify(Box::new(CatalogueChange { position, event, publication }));
@@ -575,7 +639,7 @@ impl Ledger {
     }
 
     fn merge_into(&self, state: &mut LedgerState, signed: &SignedPublication) -> MergeEffects {
-        let LedgerState { map, pending, maybe_trashed, .. } = state;
+        let LedgerState { map, pending, maybe_trashed, of_other_copies, .. } = state;
         let overflowed = map.has_overflowed();
         let MergeReport { outcome, dropped } = map.merge(signed, &self.lookup(pending));
         if !overflowed && map.has_overflowed() {
@@ -599,7 +663,11 @@ impl Ledger {
             }
         }
         // A record of the same version is overwritten, so it needs no deletion.
-        let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
+        let deleted: Vec<_> =
+            dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
+        for key in &deleted {
+            of_other_copies.remove(key);
+        }
         let ceased = dropped.into_iter().filter_map(|other| other.publication).filter(|other| !other.removed);
         let added = (outcome.is_accepted() && !publication.removed).then(|| LiveChange::Added(publication.clone()));
         // The addition is sent first, so that shared chunks stay referenced throughout.

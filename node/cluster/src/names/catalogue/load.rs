@@ -6,7 +6,7 @@ use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     PeerId,
-    catalogue::{CatalogueMap, EntrySubject, MergeReport},
+    catalogue::{CatalogueMap, DirectoryCopy, EntrySubject, MergeReport, VersionKey},
 };
 
 use super::{
@@ -26,6 +26,8 @@ pub(super) struct LoadedLog {
     pub(super) marked: HashSet<EntrySubject>,
     /// The names that have a replica-count setting.
     pub(super) with_copies: BTreeSet<String>,
+    /// The versions that another copy of the data directory wrote.
+    pub(super) of_other_copies: HashSet<VersionKey>,
 }
 
 /// Merges the records of `network` into `map`, and deletes the obsolete ones.
@@ -37,6 +39,7 @@ pub(super) async fn load_map(
     let mut last_own = 0;
     let mut marked = HashSet::new();
     let mut with_copies = BTreeSet::new();
+    let mut of_other_copies = HashSet::new();
     let mut position = records::LAST_POSITION.get_readable(store, records::POSITION)?.unwrap_or(0);
     let pending = UnwrittenPublications::default();
     let lookup = PublicationLookup { pending: &pending, store, network };
@@ -59,6 +62,9 @@ pub(super) async fn load_map(
             }
             if signed.publication().publisher == *local {
                 last_own = last_own.max(value.position);
+                if value.written_by == DirectoryCopy::Other {
+                    of_other_copies.insert(signed.publication().version_key());
+                }
             }
             marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
             with_copies.extend(name_of_setting(signed.publication()));
@@ -76,5 +82,5 @@ pub(super) async fn load_map(
         deleted.dedup();
         store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
     }
-    Ok(LoadedLog { position, last_own, marked, with_copies })
+    Ok(LoadedLog { position, last_own, marked, with_copies, of_other_copies })
 }

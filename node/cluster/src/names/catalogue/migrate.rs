@@ -6,7 +6,7 @@ use libp2p::identity::Keypair;
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{
-    DisplacedPublication, EntryKey, HiddenName, MergeOutcome, Publication, SignedPublication,
+    DirectoryCopy, DisplacedPublication, EntryKey, HiddenName, MergeOutcome, Publication, SignedPublication,
 };
 
 use super::{
@@ -28,7 +28,8 @@ impl Catalogue {
         if self.ledger.is_publishing_disabled() {
             return Err(PublishError::DuplicateIdentity);
         }
-        match self.ledger.receive(sign(keypair, self.ledger.network_name(), publication)?).await {
+        let signed = sign(keypair, self.ledger.network_name(), publication)?;
+        match self.ledger.receive_from(signed, DirectoryCopy::This).await {
             MergeOutcome::Refused => Err(PublishError::QuotaExceeded(self.ledger.map().limits().entries_per_publisher)),
             _ => Ok(()),
         }
@@ -181,7 +182,13 @@ impl<'a> RecordSigner<'a> {
         let signed_bytes = sign(self.keypair, self.network, publication)?.into_parts().1.into();
         self.position += 1;
         let event = (current && publication.is_content()).then_some(ChangeKind::Added);
-        let value = PublicationRecord { position: self.position, event, network: self.tag, signed_bytes };
+        let value = PublicationRecord {
+            position: self.position,
+            event,
+            written_by: DirectoryCopy::This,
+            network: self.tag,
+            signed_bytes,
+        };
         Ok((records::key(&publication.version_key()), value.encode()))
     }
 

@@ -9,7 +9,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{
-        ContentKind, EntryKey, Lineage, MAX_TIME_MILLISECONDS, NextVersion, Publication, VersionParent,
+        ContentKind, DirectoryCopy, EntryKey, Lineage, MAX_TIME_MILLISECONDS, NextVersion, Publication, VersionParent,
         floor_of as floor, label_from,
     },
     manifest::ChunkListing,
@@ -118,6 +118,11 @@ impl Catalogue {
         }
     }
 
+    /// Returns whether `version` has this node's identity, although another copy of the data directory wrote it.
+    pub fn is_of_other_copy(&self, version: &Publication) -> bool {
+        self.ledger.written_by(version) == DirectoryCopy::Other
+    }
+
     /// Removes the entry `key` of a locked-out machine. Any member may do so.
     ///
     /// # Errors
@@ -216,7 +221,9 @@ fn next_version(ledger: &Ledger, content: Publication, parent: &VersionParent, k
     {
         return Err(PublishError::Outdated(name_or_label(&content)));
     }
-    match name.add(content.clone(), parent, keep) {
+    let is_of_other_copy = |own: &Publication| ledger.written_by(own) == DirectoryCopy::Other;
+    let parent = name.sparing_other_copies(content.publisher, parent.clone(), is_of_other_copy);
+    match name.add(content.clone(), &parent, keep) {
         Some(NextVersion::New(next)) => Ok(PublishDecision::Publish(next)),
         Some(NextVersion::Unchanged(last)) => Ok(PublishDecision::Unchanged(last)),
         None => Err(no_number_left(&content)),

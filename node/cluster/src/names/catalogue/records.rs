@@ -4,7 +4,7 @@ use bytes::Bytes;
 use p2p_node_store::{PUBLICATION_PREFIX, RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_protocol::{
     PeerId,
-    catalogue::{DisplacedPublication, Publication, RepublishOrder, SignedPublication, VersionKey},
+    catalogue::{DirectoryCopy, DisplacedPublication, Publication, RepublishOrder, SignedPublication, VersionKey},
 };
 
 use super::ChangeKind;
@@ -24,6 +24,8 @@ pub(super) const DISPLACED: &[u8] = DISPLACED_VERSIONS.prefix();
 pub(super) const CONFLICT: &[u8] = CONFLICTS.prefix();
 /// Length of a value's header: position, event and network.
 const HEAD_BYTES: usize = 8 + 1 + 8;
+/// The bit of an event byte or an order byte that stands for [`DirectoryCopy::Other`].
+const OF_OTHER_COPY: u8 = 0x80;
 
 /// The publication records with only their header decoded, for readers that do not need the publication itself.
 pub(super) const HEADERS: RecordTable<PublicationRecord> =
@@ -97,6 +99,8 @@ pub(super) struct PublicationRecord {
     pub(super) position: u64,
     /// The change reported to watchers, or `None` if a later version was already current.
     pub(super) event: Option<ChangeKind>,
+    /// The copy of the data directory that wrote the publication, if it has this node's identity.
+    pub(super) written_by: DirectoryCopy,
     /// The publication's network. A data directory may have been used in several.
     pub(super) network: NetworkTag,
     /// The publication, verified for that network before it was written.
@@ -111,13 +115,16 @@ impl PublicationRecord {
             Some(ChangeKind::Updated) => 2,
             Some(ChangeKind::Removed) => 3,
         };
-        [&self.position.to_be_bytes()[..], &[event], &self.network, &self.signed_bytes].concat().into()
+        [&self.position.to_be_bytes()[..], &[with_copy(event, self.written_by)], &self.network, &self.signed_bytes]
+            .concat()
+            .into()
     }
 
     pub(super) fn decode(value: &Bytes) -> Option<Self> {
         let (position, rest) = value.split_first_chunk()?;
         let (event, rest) = rest.split_first()?;
         let (network, _) = rest.split_first_chunk()?;
+        let (event, written_by) = split_copy(*event);
         let event = match event {
             0 => None,
             1 => Some(ChangeKind::Added),
@@ -128,10 +135,20 @@ impl PublicationRecord {
         Some(Self {
             position: u64::from_be_bytes(*position),
             event,
+            written_by,
             network: *network,
             signed_bytes: value.slice(HEAD_BYTES..),
         })
     }
+}
+
+fn with_copy(byte: u8, copy: DirectoryCopy) -> u8 {
+    if copy == DirectoryCopy::Other { byte | OF_OTHER_COPY } else { byte }
+}
+
+/// Reverses [`with_copy`].
+fn split_copy(byte: u8) -> (u8, DirectoryCopy) {
+    (byte & !OF_OTHER_COPY, if byte & OF_OTHER_COPY == 0 { DirectoryCopy::This } else { DirectoryCopy::Other })
 }
 
 /// Encodes the key and value for a publication to republish. Returns `None` if the publication is invalid.
@@ -142,7 +159,7 @@ pub(super) fn encode_displaced(network: NetworkTag, displaced: &DisplacedPublica
         RepublishOrder::Newest(keep) => (1, keep),
     };
     let publication = displaced.publication.to_unsigned_bytes().ok()?;
-    let value = [&network[..], &[order], &keep.to_be_bytes(), &publication].concat();
+    let value = [&network[..], &[with_copy(order, displaced.written_by)], &keep.to_be_bytes(), &publication].concat();
     let hash = blake3::hash(&value);
     Some(([DISPLACED, &entry, &version.to_be_bytes(), &hash.as_bytes()[..8]].concat().into(), value.into()))
 }
@@ -151,12 +168,13 @@ pub(super) fn encode_displaced(network: NetworkTag, displaced: &DisplacedPublica
 fn decode_displaced(network: NetworkTag, value: &[u8]) -> Option<DisplacedPublication> {
     let (order, rest) = value.strip_prefix(&network)?.split_first()?;
     let (keep, publication) = rest.split_first_chunk()?;
+    let (order, written_by) = split_copy(*order);
     let order = match order {
         0 => RepublishOrder::ByTime,
         1 => RepublishOrder::Newest(u64::from_be_bytes(*keep)),
         _ => return None,
     };
-    Some(DisplacedPublication { publication: Publication::from_unsigned_bytes(publication).ok()?, order })
+    Some(DisplacedPublication { publication: Publication::from_unsigned_bytes(publication).ok()?, order, written_by })
 }
 
 #[cfg(test)]
@@ -167,12 +185,21 @@ mod tests {
 
     #[test]
     fn record_encoding_matches_the_specification() {
-        for (event, code) in
-            [(None, 0), (Some(ChangeKind::Added), 1), (Some(ChangeKind::Updated), 2), (Some(ChangeKind::Removed), 3)]
-        {
+        for (event, written_by, code) in [
+            (None, DirectoryCopy::This, 0),
+            (Some(ChangeKind::Added), DirectoryCopy::This, 1),
+            (Some(ChangeKind::Updated), DirectoryCopy::This, 2),
+            (Some(ChangeKind::Removed), DirectoryCopy::This, 3),
+            (Some(ChangeKind::Updated), DirectoryCopy::Other, 0x82),
+        ] {
             let network = network_tag("main");
-            let value =
-                PublicationRecord { position: 258, event, network, signed_bytes: Bytes::from_static(b"signed") };
+            let value = PublicationRecord {
+                position: 258,
+                event,
+                written_by,
+                network,
+                signed_bytes: Bytes::from_static(b"signed"),
+            };
             let tag = [0xe7, 0x26, 0x31, 0x8b, 0xbc, 0x3f, 0xd7, 0x5a];
             let bytes = Bytes::from([&[0, 0, 0, 0, 0, 0, 1, 2, code][..], &tag, b"signed"].concat());
             assert_eq!(value.encode(), bytes);
@@ -206,11 +233,12 @@ mod tests {
         };
         let body = publication.to_unsigned_bytes().expect("it is valid");
         let network = network_tag("main");
-        for (order, bytes) in [
-            (RepublishOrder::ByTime, [0, 0, 0, 0, 0, 0, 0, 0, 0]),
-            (RepublishOrder::Newest(10), [1, 0, 0, 0, 0, 0, 0, 0, 10]),
+        for (order, written_by, bytes) in [
+            (RepublishOrder::ByTime, DirectoryCopy::This, [0, 0, 0, 0, 0, 0, 0, 0, 0]),
+            (RepublishOrder::ByTime, DirectoryCopy::Other, [0x80, 0, 0, 0, 0, 0, 0, 0, 0]),
+            (RepublishOrder::Newest(10), DirectoryCopy::This, [1, 0, 0, 0, 0, 0, 0, 0, 10]),
         ] {
-            let expected = DisplacedPublication { publication: publication.clone(), order };
+            let expected = DisplacedPublication { publication: publication.clone(), order, written_by };
             let (key, value) = encode_displaced(network, &expected).expect("it is valid");
             assert_eq!(value, [&network[..], &bytes, &body].concat());
             let entry = publication.key().prefix();

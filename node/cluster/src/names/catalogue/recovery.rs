@@ -8,6 +8,9 @@
 //! then return both publications ([`conflicts`](super::conflicts)). The one that lost its number is *displaced*, and
 //! this node republishes it ([`republish`]).
 //!
+//! The log records which of this node's versions arrived from the network. They count as another machine's, so a
+//! version that is not based on them does not replace them.
+//!
 //! A displaced publication is saved to disk before the catalogue changes, and stays there until it is republished.
 //!
 //! Recovery has the following limits. A snapshot keeps its version number even if that number was reused.
@@ -32,8 +35,8 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     catalogue::{
-        DisplacedPublication, EntryKey, MergeOutcome, Publication, RepublishOrder, SignedBytesSource as _,
-        SignedPublication, VersionKey, republish,
+        DirectoryCopy, DisplacedPublication, EntryKey, MergeOutcome, Publication, RepublishOrder,
+        SignedBytesSource as _, SignedPublication, VersionKey, republish,
     },
 };
 use tokio::{
@@ -208,8 +211,8 @@ impl Ledger {
     }
 
     /// Merges a publication that has this node's identity but was received from the network. This happens if the log
-    /// was lost, or if a copy of the data directory published it.
-    pub(super) async fn receive_own(&self, signed: SignedPublication) -> MergeOutcome {
+    /// was lost, or if a copy of the data directory published it. A migration passes this directory as the `source`.
+    pub(super) async fn receive_own(&self, signed: SignedPublication, source: DirectoryCopy) -> MergeOutcome {
         let mut unconfirmed = self.own.publishing.lock().await;
         let key = signed.publication().key();
         let Divergence { retracted, displaced } = self.find_divergence(&unconfirmed, signed.publication());
@@ -231,7 +234,7 @@ impl Ledger {
         if !retracted.is_empty() {
             unconfirmed.recent.remove(&key);
         }
-        let outcome = self.merge(signed);
+        let outcome = self.merge_from(signed, source);
         if outcome.is_accepted() {
             self.own.record_position(self.position());
         }
@@ -276,7 +279,7 @@ impl Ledger {
                 Some(recent) if held_back && made_now(version) => RepublishOrder::Newest(recent.keep),
                 _ => RepublishOrder::ByTime,
             };
-            divergence.displaced.extend(ours.map(|publication| DisplacedPublication { publication, order }));
+            divergence.displaced.extend(ours.map(|ours| self.displaced(ours, order)));
         }
         // Within one history, higher versions have later timestamps. A lower version with a later timestamp than
         // `theirs` was therefore added after a restore, while only an out-of-date peer was connected. Timestamps in the
@@ -295,21 +298,33 @@ impl Ledger {
                 ..ours
             })
             .take_while(|ours| later.contains(&ours.time_milliseconds));
-        divergence
-            .displaced
-            .extend(overtaken.map(|publication| DisplacedPublication { publication, order: RepublishOrder::ByTime }));
+        divergence.displaced.extend(overtaken.map(|ours| self.displaced(ours, RepublishOrder::ByTime)));
         if held_back {
             divergence.retracted = displaced_versions;
         }
         if let Some(ours) = same.filter(|ours| !divergence.retracted.contains(&ours.version)) {
             // The merge decides which of the two is retained, so both are recorded.
             divergence.displaced.retain(|displaced| displaced.publication != ours);
-            divergence.displaced.extend(
-                [ours, theirs.clone()]
-                    .map(|publication| DisplacedPublication { publication, order: RepublishOrder::ByTime }),
-            );
+            let retained = self.with_map(|map, stored| map.history(&local, &key, stored));
+            let waiting = unconfirmed.displaced.get(&key).into_iter().flatten().map(|displaced| &displaced.publication);
+            let is_copy = |known: &Publication| {
+                known.time_milliseconds == theirs.time_milliseconds && known.has_same_content(theirs)
+            };
+            if retained.iter().chain(waiting).any(is_copy) {
+                // A peer has returned a known loser, which may be this directory's own. That must not change the order.
+                divergence.displaced.push(self.displaced(ours, RepublishOrder::Unordered));
+                return divergence;
+            }
+            let written_by = if self.tells_copies_apart(theirs) { DirectoryCopy::Other } else { DirectoryCopy::This };
+            let theirs =
+                DisplacedPublication { publication: theirs.clone(), order: RepublishOrder::ByTime, written_by };
+            divergence.displaced.extend([self.displaced(ours, RepublishOrder::ByTime), theirs]);
         }
         divergence
+    }
+
+    fn displaced(&self, retained: Publication, order: RepublishOrder) -> DisplacedPublication {
+        DisplacedPublication { written_by: self.written_by(&retained), publication: retained, order }
     }
 
     /// Records an add that created no version because `current` has the same content. If the network has later versions
@@ -324,7 +339,11 @@ impl Ledger {
         if self.own.has_compared() || unconfirmed.recent.contains_key(&current.key()) {
             return;
         }
-        let repeated = DisplacedPublication { publication: current.clone(), order: RepublishOrder::Newest(keep) };
+        let repeated = DisplacedPublication {
+            publication: current.clone(),
+            order: RepublishOrder::Newest(keep),
+            written_by: DirectoryCopy::This,
+        };
         if let Some((key, value)) = records::encode_displaced(self.network_tag(), &repeated)
             && let Err(error) = self.store().put_record(key, value).await
         {
@@ -434,7 +453,8 @@ impl Ledger {
         }
         let local = self.local();
         let mut entries: BTreeMap<EntryKey, Vec<DisplacedPublication>> = BTreeMap::new();
-        for DisplacedPublication { publication, order } in unconfirmed.displaced.values().flatten().cloned() {
+        for DisplacedPublication { publication, order, written_by } in unconfirmed.displaced.values().flatten().cloned()
+        {
             // A publication of this node's former identity is republished only if the catalogue sync displaced it.
             let elsewhere = publication.publisher != local
                 && self
@@ -452,15 +472,18 @@ impl Ledger {
                     publication.lineage.origins = publication.origins();
                 }
                 publication.publisher = local;
-                entries.entry(publication.key()).or_default().push(DisplacedPublication { publication, order });
+                let of_entry = entries.entry(publication.key()).or_default();
+                of_entry.push(DisplacedPublication { publication, order, written_by });
             }
         }
         for (key, displaced) in entries {
             let (retained, floor) =
                 self.with_map(|map, stored| (map.history(&local, &key, stored), map.floor(&local, &key)));
-            for publication in republish(&retained, floor, displaced) {
+            let current_by = retained.first().map_or(DirectoryCopy::This, |current| self.written_by(current));
+            for publication in republish(&retained, floor, current_by, displaced.clone()) {
                 let (shown, version) = (name_or_label(&publication), publication.version);
-                match self.sign_and_commit(publication).await {
+                let original = displaced.iter().find(|old| old.publication.has_same_content(&publication));
+                match self.sign_and_commit(publication, original.map_or(current_by, |old| old.written_by)).await {
                     Ok(publication) => unconfirmed.record(&publication, 0, self.position()),
                     Err(error) => {
                         tracing::warn!(%error, "cannot republish {shown:?}; retrying later");
@@ -497,7 +520,11 @@ pub async fn retire_identity(store: &Store, publisher: &PeerId) -> Result<(), St
         for (_, (value, signed)) in page {
             let publication = signed.into_parts().0;
             if value.position > confirmed && publication.publisher == *publisher {
-                let displaced = DisplacedPublication { publication, order: RepublishOrder::ByTime };
+                let displaced = DisplacedPublication {
+                    publication,
+                    order: RepublishOrder::ByTime,
+                    written_by: DirectoryCopy::This,
+                };
                 notes.extend(
                     records::encode_displaced(value.network, &displaced).map(|(key, value)| (key, Some(value))),
                 );

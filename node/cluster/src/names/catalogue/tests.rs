@@ -14,7 +14,7 @@ use p2p_node_net::{InboundStream, Stream, simulated::SimulatedNetwork};
 use p2p_node_util::{blocking::BlockingPool, worker::Workers};
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
-    catalogue::{ContentKind, Publication, SignedPublication},
+    catalogue::{ContentKind, DirectoryCopy, Publication, SignedPublication},
     manifest::ChunkListing,
     wire::announce,
 };
@@ -357,7 +357,13 @@ async fn entries_of_another_network_are_left_out_when_loading() {
     let write_record = async |key: Bytes, network: &str, bytes: &[u8]| {
         let signed_bytes = Bytes::copy_from_slice(bytes);
         let network = records::network_tag(network);
-        let value = records::PublicationRecord { position: 1, event: Some(ChangeKind::Added), network, signed_bytes };
+        let value = records::PublicationRecord {
+            position: 1,
+            event: Some(ChangeKind::Added),
+            written_by: DirectoryCopy::This,
+            network,
+            signed_bytes,
+        };
         store.put_record(key, value.encode()).await.expect("it is stored");
     };
     let foreign = signed(3, "other", publication(3, "x", 1));

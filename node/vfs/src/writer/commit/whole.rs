@@ -1,8 +1,7 @@
 //! Commits a whole tree as a version, for an add, an import, a round of a synced folder, or a new name.
 //!
 //! An add replaces the in-place edits since the last add if only the same machine has made them. The add reports this,
-//! and the edits stay in the history. Likewise, if a machine that was restored from a backup adds a whole tree or runs
-//! `restore` before it meets a peer, the result replaces its own later versions, which stay in the history.
+//! and the edits stay in the history.
 
 use p2p_node_cluster::{
     copies::replicate::ReplicationReport,

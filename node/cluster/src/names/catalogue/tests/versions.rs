@@ -205,8 +205,13 @@ async fn obsolete_records_left_by_a_crash_are_removed_at_startup() {
         let signed = signed(3, NETWORK, Publication { floor, ..publication(3, "x", version) });
         let signed_bytes = Bytes::copy_from_slice(signed.bytes());
         let network = records::network_tag(NETWORK);
-        let value =
-            records::PublicationRecord { position: version, event: Some(ChangeKind::Added), network, signed_bytes };
+        let value = records::PublicationRecord {
+            position: version,
+            event: Some(ChangeKind::Added),
+            written_by: DirectoryCopy::This,
+            network,
+            signed_bytes,
+        };
         store
             .put_record(records::key(&signed.publication().version_key()), value.encode())
             .await
