@@ -23,7 +23,7 @@ mod walk_file;
 
 pub use annotate::{FileAnnotation, MAX_ATTRIBUTE_BYTES};
 pub use attributes::{
-    EntryAttributes, MAX_ATTRIBUTES_BYTES, OWN_ATTRIBUTES, attribute_name, attribute_path, notable_mode,
+    EntryAttributes, MAX_ATTRIBUTES_BYTES, OWN_ATTRIBUTES, attribute_name, attribute_path, entry_name, notable_mode,
 };
 pub use build_directory::{
     DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, check_new_name, symlink, symlink_with_profile,

@@ -291,8 +291,8 @@ fn circles_of_files_do_not_grow() {
         ("node/folder/src", "sync/two_way", 3),
         ("node/vfs/src", "features", 3),
         ("node/vfs/src", "history", 1),
-        // `volume.rs` holds the state of the journal, the commits, rebasing and two-way names, which all use a volume.
-        ("node/vfs/src", "writer", 14),
+        // `volume.rs` holds the state of the journal, the commits and two-way names, which all use a volume.
+        ("node/vfs/src", "writer", 13),
         ("node/vfs/src", "names", 1),
         ("node/vfs/src", "trees", 1),
     ];

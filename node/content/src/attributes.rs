@@ -9,7 +9,7 @@ use libp2p::PeerId;
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{ChildLink, DirectoryEditor, EntryAttributes, MAX_ENTRIES, OWN_ATTRIBUTES, attribute_name},
+    dag::{ChildLink, DirectoryEditor, EntryAttributes, MAX_ENTRIES, OWN_ATTRIBUTES, attribute_name, entry_name},
 };
 
 use crate::inspect::{MAX_PATH_BYTES, ReadError, ResolvedNode, dag_error, fetch_error};
@@ -122,8 +122,7 @@ impl AttributePlace {
                 if count > MAX_MODES || path.len() > MAX_PATH_BYTES {
                     return Err(ReadError::TooManyEntries { reference: reference.to_owned(), most: MAX_MODES });
                 }
-                for stored in node.entries.keys().filter(|stored| *stored != OWN_ATTRIBUTES) {
-                    let name = stored.strip_prefix(OWN_ATTRIBUTES).unwrap_or(stored);
+                for name in node.entries.keys().filter_map(|stored| entry_name(stored)) {
                     level.push(([&path[..], &[name.to_owned()]].concat(), node.child(name)));
                 }
                 let is_directory = !node.entries.is_empty();

@@ -108,7 +108,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         history::overwrite::FORMATS,
         history::retention::FORMATS,
         history::trash::FORMATS,
-        writer::rebase::FORMATS,
+        writer::unsettled::FORMATS,
         features::repository::FORMATS,
         history::rewrites::FORMATS,
         writer::save_state::acknowledgements::FORMATS,

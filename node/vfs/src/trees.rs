@@ -8,6 +8,7 @@ mod attributes;
 pub(crate) mod diff;
 pub(crate) mod draft;
 mod edit;
+mod entry_changes;
 mod file_bytes;
 mod former_paths;
 mod kept_uses;
@@ -31,13 +32,14 @@ pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
     diff::{TreeComparer, diff, roots, take_moves, take_moves_by},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
+    entry_changes::entry_changes,
     former_paths::PathMoves,
     modes::recorded_modes,
     paths::check_new_path,
     store::{confirm_root, submit_all},
 };
 pub use self::{
-    edit::{LocatedEntry, MovedEntry, Placed, TreeEdit, WhenTaken},
+    edit::{EntryChange, LocatedEntry, MovedEntry, Placed, TreeEdit, WhenTaken},
     nodes::{OpenTree, TreeOrigin},
     paths::{TreePath, composed_path, join_path, numbered_name},
     store::{CopyWait, StoredTree, TreeRoots},

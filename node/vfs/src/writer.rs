@@ -22,6 +22,7 @@ pub(crate) mod side_effects;
 pub(crate) mod transaction;
 pub(crate) mod tree_request;
 pub mod two_way;
+pub(crate) mod unsettled;
 pub(crate) mod volume;
 pub(crate) mod withdraw;
 

@@ -35,6 +35,11 @@ pub fn attribute_name(name: &str) -> Cow<'_, str> {
     if name.starts_with(OWN_ATTRIBUTES) { format!("{OWN_ATTRIBUTES}{name}").into() } else { name.into() }
 }
 
+/// Reverses [`attribute_name`]. Returns `None` for the leaf with a directory's own attributes.
+pub fn entry_name(stored: &str) -> Option<&str> {
+    (stored != OWN_ATTRIBUTES).then(|| stored.strip_prefix(OWN_ATTRIBUTES).unwrap_or(stored))
+}
+
 /// Returns the path that the entry at `path` has in an attribute tree.
 pub fn attribute_path(path: &[String]) -> Vec<String> {
     path.iter().map(|name| attribute_name(name).into_owned()).collect()
@@ -139,6 +144,7 @@ mod tests {
         let attributes = EntryAttributes { mode: Some(0o700), patterns, ..Default::default() };
         assert_eq!(attributes.encode().unwrap(), b"\x0c\x01\xc0\0\0\0\x05a\0*.b");
         assert_eq!(["a", "%", "%a"].map(attribute_name), ["a", "%%", "%%a"]);
+        assert_eq!(["a", "%%", "%%a", "%"].map(entry_name), [Some("a"), Some("%"), Some("%a"), None]);
     }
 
     proptest! {

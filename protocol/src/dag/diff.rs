@@ -19,8 +19,8 @@ pub struct PathChange {
     pub new: Option<ChildLink>,
 }
 
-/// How the diff reports a directory that exists in only one of the trees. Changes to a directory's mode and time are
-/// never reported.
+/// How the diff reports a directory that exists in only one of the trees. Changes to a directory's time are never
+/// reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiffDepth {
     /// Reports the directory as one change, without reading it. No reported path is then below another.
@@ -29,6 +29,9 @@ pub enum DiffDepth {
     Files,
     /// Reports each file, symbolic link and empty directory below the directory.
     Leaves,
+    /// Neither reports nor reads the directory. Reports only the directories that both trees have with different modes,
+    /// which no other depth does.
+    Modes,
 }
 
 /// What is known so far about the entry that one tree has at a path.
@@ -83,7 +86,9 @@ impl PathComparison {
     fn wanted(&mut self, depth: DiffDepth) -> [Vec<Cid>; 2] {
         use DiffSide::{Absent, Directory, NoDirectory, Unread};
         match &mut self.sides {
-            [Absent | NoDirectory, _] | [_, Absent | NoDirectory] if depth == DiffDepth::Topmost => {
+            [Absent | NoDirectory, _] | [_, Absent | NoDirectory]
+                if matches!(depth, DiffDepth::Topmost | DiffDepth::Modes) =>
+            {
                 return Default::default();
             }
             // Read the new side first. If it is a file, a `Topmost` diff never reads the old side, whose chunks may be
@@ -160,14 +165,19 @@ impl TreeDiff {
             _ => None,
         });
         let are_directories = entries.iter().all(Option::is_some);
-        if self.depth == DiffDepth::Topmost && !are_directories {
-            return Some(change);
+        match self.depth {
+            DiffDepth::Topmost if !are_directories => return Some(change),
+            DiffDepth::Modes if !are_directories => return None,
+            _ => {}
         }
         for name in BTreeSet::from_iter(entries.iter().flatten().flat_map(|entries| entries.keys())) {
             let [old, new] = sides.each_ref().map(|side| side.child(name));
             if old != new {
                 self.queue(PathChange { path: [&change.path[..], std::slice::from_ref(name)].concat(), old, new });
             }
+        }
+        if let (DiffDepth::Modes, [DiffSide::Directory(old), DiffSide::Directory(new)]) = (self.depth, &sides) {
+            return (old.metadata.mode != new.metadata.mode).then_some(change);
         }
         let lists_empty = self.depth == DiffDepth::Leaves && !are_directories;
         let [lists_old, lists_new] = entries.map(|side| side.is_none_or(|entries| lists_empty && entries.is_empty()));

@@ -38,6 +38,7 @@ mod permissions;
 mod phone_apps;
 mod readers;
 mod renames;
+mod replayed_edits;
 mod requests;
 mod rescue;
 mod rest;

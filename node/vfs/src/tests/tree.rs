@@ -12,7 +12,7 @@ use p2p_protocol::{
 };
 
 use crate::trees::{
-    DraftNodes, Placed, TreeEdit, TreePath, WhenTaken, apply_groups, diff, numbered_name,
+    DraftNodes, EntryChange, Placed, TreeEdit, TreePath, WhenTaken, apply_groups, entry_changes, numbered_name,
     uses::{TreeGain, add_difference},
 };
 
@@ -110,7 +110,8 @@ impl EditedFixture {
     async fn assert_changes_repeat(&self, old: Option<Cid>) {
         let (old, new) = old.zip(self.root).expect("roots");
         let nodes = DraftNodes::new(self.source.clone(), "it", profile(), None);
-        let swaps = [diff(&nodes, old, new).await.expect("read").into_iter().map(TreeEdit::Swap).collect()];
+        let changes = entry_changes(&nodes, old.into(), new.into()).await.expect("read");
+        let swaps = [changes.into_iter().flat_map(EntryChange::into_group).collect()];
         let (_, swapped, _) = apply_groups(&nodes, old, &swaps, vec![Ok(Placed::default())]).await.expect("read");
         assert_eq!(swapped, new, "{swaps:?}");
     }

@@ -6,14 +6,15 @@
 
 use std::ops::Range;
 
-use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
+use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob, FetchPurpose};
 use p2p_protocol::{
     Cid, Codec,
-    dag::{ChildLink, DirectoryEditor, EntryAttributes, OWN_ATTRIBUTES, PathChange, attribute_path},
+    dag::{ChildLink, DirectoryEditor, EntryAttributes, OWN_ATTRIBUTES, attribute_path},
 };
 
 use super::{
-    DraftNodes, MovedEntry, OpenTree, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, Trees, WhenTaken, apply_groups,
+    DraftNodes, EntryChange, MovedEntry, OpenTree, Placed, TreeDraft, TreeEdit, TreePath, TreeRoots, Trees, WhenTaken,
+    apply_groups, join_path,
 };
 use crate::{Result, error::FsError};
 
@@ -35,28 +36,54 @@ impl Trees {
             Some(start) => start,
             None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
         };
-        let groups = [edits];
-        let (nodes, content, placed) =
-            apply_groups(&nodes, start.content, &groups, vec![Ok(Placed::default())]).await?;
+        let (nodes, roots, placed) =
+            self.apply_edits(&nodes, start, &[edits], vec![Ok(Placed::default())], false).await?;
         placed[0].clone()?;
-        let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed, false).await?;
-        Ok((nodes, TreeRoots { content, attributes }))
+        Ok((nodes, roots))
+    }
+
+    /// Like [`apply_groups`], but also edits the attribute tree. A journalled write replaces a file by removing it
+    /// first, which must not drop its attributes.
+    pub(crate) async fn apply_edits(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        start: TreeRoots,
+        groups: &[Vec<TreeEdit>],
+        mut admitted: Vec<Result<Placed>>,
+        is_journalled: bool,
+    ) -> Result<(DraftNodes<FetchJob>, TreeRoots, Vec<Result<Placed>>)> {
+        loop {
+            let (nodes, content, placed) = apply_groups(nodes, start.content, groups, admitted).await?;
+            let mut refused = Vec::new();
+            let (nodes, attributes) =
+                self.edit_attributes(nodes, start.attributes, (groups, &placed), is_journalled, &mut refused).await?;
+            if refused.is_empty() {
+                return Ok((nodes, TreeRoots { content, attributes }, placed));
+            }
+            admitted = placed;
+            for (at, path) in refused {
+                admitted[at] = Err(FsError::Changed(join_path(&nodes.name, &path)));
+            }
+        }
     }
 
     /// Applies the `groups` that succeeded according to `placed` to the attribute tree at `root`. Returns the nodes and
-    /// the new root. A journalled write replaces a file by removing it first, which must not drop its attributes.
-    pub(crate) async fn edit_attributes(
+    /// the new root. Adds the index and path of each replayed change whose attributes conflict to `refused`.
+    async fn edit_attributes(
         &self,
         mut nodes: DraftNodes<FetchJob>,
         root: Option<Cid>,
-        groups: &[Vec<TreeEdit>],
-        placed: &[Result<Placed>],
+        (groups, placed): (&[Vec<TreeEdit>], &[Result<Placed>]),
         is_journalled: bool,
+        refused: &mut Vec<(usize, TreePath)>,
     ) -> Result<(DraftNodes<FetchJob>, Option<Cid>)> {
-        let done = groups.iter().zip(placed).filter_map(|(group, placed)| Some((group, placed.as_ref().ok()?)));
+        let outcomes = groups.iter().zip(placed).enumerate();
+        let done = outcomes.filter_map(|(number, (group, placed))| Some((number, group, placed.as_ref().ok()?)));
         let done: Vec<_> = done.collect();
-        let brings_any =
-            done.iter().any(|(group, _)| group.iter().any(|edit| matches!(edit, TreeEdit::Attributes { .. })));
+        let brings_any = done.iter().flat_map(|(_, group, _)| *group).any(|edit| match edit {
+            TreeEdit::Swap(change) => change.attributes[1].is_some(),
+            _ => matches!(edit, TreeEdit::Attributes { .. }),
+        });
         let start = match root {
             Some(root) => root,
             None if brings_any => nodes.write(DirectoryEditor::default()).await?.cid,
@@ -64,9 +91,15 @@ impl Trees {
         };
         let mut draft = TreeDraft::new(nodes.clone(), start);
         let edit = async {
-            for (group, placed) in done {
+            for (number, group, placed) in done {
                 let mut moved = placed.moved.iter();
                 for (at, edit) in group.iter().enumerate() {
+                    if let TreeEdit::Swap(change) = edit {
+                        if !Box::pin(replay(&mut draft, change, placed.was_absent)).await? {
+                            refused.push((number, change.content.path.clone()));
+                        }
+                        continue;
+                    }
                     if is_journalled
                         && let TreeEdit::Remove { path } = edit
                         && let Some(new) = arrival_at(path, &group[at + 1..], moved.as_slice())
@@ -246,7 +279,7 @@ async fn follow(
     replaces: bool,
 ) -> Result<()> {
     let (path, last) = match edit {
-        TreeEdit::Remove { path } | TreeEdit::Swap(PathChange { path, new: None, .. }) => (attribute_path(path), None),
+        TreeEdit::Remove { path } => (attribute_path(path), None),
         TreeEdit::Move { from, to, .. } => {
             let (from, to) = (attribute_path(from), attribute_path(to));
             if super::composed_path(&from) == super::composed_path(&to) && draft.link(&from).await?.is_some() {
@@ -259,16 +292,56 @@ async fn follow(
             (to.clone(), has_any.then_some(TreeEdit::Move { from, to, replace: false }))
         }
         TreeEdit::Attributes { path, link } => {
-            let path = attribute_path(placed.unwrap_or(path));
-            let put = TreeEdit::Put { path: path.clone(), link: *link, taken: WhenTaken::Merge };
-            // Try a merge first, so that a merged folder keeps its existing attributes.
-            if draft.link(&path).await?.is_some() && draft.apply_all(std::slice::from_ref(&put)).await.is_ok() {
-                return Ok(());
-            }
-            (path, Some(put))
+            return merge_in(draft, attribute_path(placed.unwrap_or(path)), *link).await;
         }
         _ => return Ok(()),
     };
+    replace(draft, path, last).await
+}
+
+/// Replays `change` on the attribute tree. `was_absent` says whether it has created the entry in the content tree.
+/// Returns `false` if this tree has changed the entry's attributes differently.
+async fn replay(draft: &mut TreeDraft<FetchJob>, change: &EntryChange, was_absent: bool) -> Result<bool> {
+    let (path, [old, new]) = (change.attribute_path(), change.attributes);
+    if change.is_removal() {
+        return replace(draft, path, None).await.map(|()| true);
+    }
+    // Attributes that the edit has left unchanged must not undo a change that this tree has.
+    if old == new && !was_absent {
+        return Ok(true);
+    }
+    let is_leaf = |link: Option<ChildLink>| link.is_some_and(|link| link.cid.codec == Codec::Raw);
+    let here = if is_leaf(new.or(old)) { file_leaf(draft, &path).await? } else { draft.link(&path).await? };
+    match new {
+        _ if here == new => {}
+        Some(_) if is_leaf(new) && here.is_some() && here != old && !was_absent => return Ok(false),
+        Some(new) => merge_in(draft, path, new).await?,
+        None if here == old => replace(draft, path, None).await?,
+        None => {}
+    }
+    Ok(true)
+}
+
+/// Returns the leaf of the file at `path`, which may have the layout of a directory.
+pub(super) async fn file_leaf<S: ChunkSource>(draft: &mut TreeDraft<S>, path: &[String]) -> Result<Option<ChildLink>> {
+    match draft.link(path).await? {
+        Some(link) if link.cid.codec != Codec::Raw => draft.link(&own_leaf(path)).await,
+        leaf => Ok(leaf),
+    }
+}
+
+/// Puts the attribute subtree `link` at `path`.
+async fn merge_in(draft: &mut TreeDraft<FetchJob>, path: TreePath, link: ChildLink) -> Result<()> {
+    let put = TreeEdit::Put { path: path.clone(), link, taken: WhenTaken::Merge };
+    // Try a merge first, so that a merged folder keeps its existing attributes.
+    if draft.link(&path).await?.is_some() && draft.apply_all(std::slice::from_ref(&put)).await.is_ok() {
+        return Ok(());
+    }
+    replace(draft, path, Some(put)).await
+}
+
+/// Removes what is at `path`, and then applies `last`, which puts something there.
+async fn replace(draft: &mut TreeDraft<FetchJob>, path: TreePath, last: Option<TreeEdit>) -> Result<()> {
     let mut edits = Vec::new();
     if draft.link(&path).await?.is_some() {
         edits.push(TreeEdit::Remove { path: path.clone() });

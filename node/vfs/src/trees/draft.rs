@@ -1,6 +1,7 @@
 //! Applies edits to a tree in memory. Only the directories above an edit are read and written again.
 
 mod modes;
+mod replay;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,8 +19,8 @@ use p2p_protocol::{
 };
 
 use super::{
-    LocatedEntry, MovedEntry, PathChange, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path,
-    numbered_name, paths::database_of,
+    LocatedEntry, MovedEntry, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path, numbered_name,
+    paths::database_of,
 };
 use crate::{Result, error::FsError};
 
@@ -337,13 +338,17 @@ impl<S: ChunkSource> TreeDraft<S> {
     /// Applies a group of edits. After an error, the group may be partly applied.
     pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
         let mut path = TreePath::new();
+        let was_absent = match edits {
+            [TreeEdit::Swap(change)] => self.find(&change.content.path).await?.is_none(),
+            _ => false,
+        };
         self.replaced = 0;
         self.moved.clear();
         self.has_modes = edits.iter().any(|edit| matches!(edit, TreeEdit::Attributes { .. }));
         for edit in edits.iter().filter(|edit| !matches!(edit, TreeEdit::Attributes { .. })) {
             path = self.apply(edit).await?;
         }
-        Ok(Placed { path, replaced: self.replaced, moved: std::mem::take(&mut self.moved) })
+        Ok(Placed { path, replaced: self.replaced, moved: std::mem::take(&mut self.moved), was_absent })
     }
 
     async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
@@ -373,7 +378,7 @@ impl<S: ChunkSource> TreeDraft<S> {
                 Ok(path)
             }
             TreeEdit::Attributes { path, .. } => Ok(path.clone()),
-            TreeEdit::Swap(change) => self.swap(change.clone()).await.map(|()| change.path.clone()),
+            TreeEdit::Swap(change) => self.replay(change).await,
             TreeEdit::Move { from, to, replace } => self.rename(from, to, *replace).await,
             TreeEdit::MakeDirectory { path, parents: true } => self.open_directory(path, true).await,
             TreeEdit::MakeDirectory { path, parents: false } => {
@@ -395,30 +400,6 @@ impl<S: ChunkSource> TreeDraft<S> {
         self.open_directory(&path[..path.len().saturating_sub(1)], true).await?;
         let (path, _) = self.locate(path).await?;
         self.replace(&path, link)
-    }
-
-    async fn swap(&mut self, change: PathChange) -> Result<()> {
-        let mut changes = vec![change];
-        while let Some(PathChange { path, old, new }) = changes.pop() {
-            let here = self.exact_cid(&path).await?;
-            if here == new.map(|new| new.cid) {
-                continue;
-            }
-            // A file that was changed on one side and removed on the other is kept.
-            if here.is_none() || here == old.map(|old| old.cid) {
-                self.overwrite(&path, new).await?;
-                continue;
-            }
-            // If both sides created a directory with this name, merge the two.
-            let added = match here.zip(new).filter(|_| old.is_none()) {
-                Some((here, new)) if self.nodes.is_directory(here).await? => self.nodes.entries(new.cid).await?,
-                _ => None,
-            };
-            for (name, link) in added.ok_or_else(|| FsError::Changed(self.shown(&path)))? {
-                changes.push(PathChange { path: [&path[..], &[name]].concat(), old: None, new: Some(link) });
-            }
-        }
-        Ok(())
     }
 
     async fn rename(&mut self, from: &[String], to: &[String], replace: bool) -> Result<TreePath> {

@@ -2,7 +2,7 @@
 
 use p2p_protocol::{
     Cid,
-    dag::{ChildLink, FileMetadata},
+    dag::{ChildLink, FileMetadata, OWN_ATTRIBUTES, attribute_path},
 };
 
 use super::{PathChange, TreePath};
@@ -24,7 +24,7 @@ pub enum TreeEdit {
     /// Sets `path` to the stored root `cid`, or removes it for `None`, regardless of what is there.
     Reset { path: TreePath, cid: Option<Cid> },
     /// Replays a change that was made to another tree. Fails if this tree has changed the path differently.
-    Swap(PathChange),
+    Swap(Box<EntryChange>),
     /// Moves an entry to another path. With `replace`, a file may replace a file.
     Move { from: TreePath, to: TreePath, replace: bool },
     /// Creates a directory. With `parents`, also creates missing parents, and succeeds if the directory exists.
@@ -42,7 +42,7 @@ impl TreeEdit {
             | Self::Remove { path }
             | Self::Reset { path, .. }
             | Self::MakeDirectory { path, .. } => [Some(path), None],
-            Self::Swap(change) => [Some(&change.path), None],
+            Self::Swap(change) => [Some(&change.content.path), None],
             Self::Expect { .. } | Self::ExpectEmpty { .. } | Self::SetDirectory { .. } | Self::Attributes { .. } => {
                 [None, None]
             }
@@ -56,6 +56,46 @@ impl TreeEdit {
     }
 }
 
+/// A change to one entry, with its attributes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EntryChange {
+    /// The path with its old and new content. They are equal if only attributes change, and `None` for a directory.
+    pub(crate) content: PathChange,
+    /// The old and the new link in the attribute tree.
+    pub(crate) attributes: [Option<ChildLink>; 2],
+    /// For a directory, the old and the new mode in its node.
+    pub(crate) modes: [Option<u32>; 2],
+}
+
+impl From<PathChange> for EntryChange {
+    fn from(content: PathChange) -> Self {
+        Self { content, attributes: [None; 2], modes: [None; 2] }
+    }
+}
+
+impl EntryChange {
+    /// Returns whether the change concerns only a directory's own attributes, and none of its entries.
+    pub(super) fn is_of_directory(&self) -> bool {
+        self.content.old.is_none() && self.content.new.is_none()
+    }
+
+    pub(super) fn is_removal(&self) -> bool {
+        self.content.old.is_some() && self.content.new.is_none()
+    }
+
+    /// Returns the path in the attribute tree that the change concerns.
+    pub(super) fn attribute_path(&self) -> TreePath {
+        let mut path = attribute_path(&self.content.path);
+        path.extend(self.is_of_directory().then(|| OWN_ATTRIBUTES.to_owned()));
+        path
+    }
+
+    /// Returns the group of edits that replays the change.
+    pub(crate) fn into_group(self) -> Vec<TreeEdit> {
+        vec![TreeEdit::Swap(Box::new(self))]
+    }
+}
+
 /// The outcome of a group of edits.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Placed {
@@ -65,6 +105,8 @@ pub struct Placed {
     pub replaced: u64,
     /// The entry of each [`TreeEdit::Move`], in order.
     pub moved: Vec<MovedEntry>,
+    /// Whether the path of a [`TreeEdit::Swap`] was free.
+    pub was_absent: bool,
 }
 
 /// An entry that an edit has moved.

@@ -13,7 +13,7 @@ use p2p_protocol::{
     dag::{ChildLink, decode, notable_mode},
 };
 
-use super::{CopyWait, DraftNodes, OpenTree, TreeDraft, TreePath, Trees};
+use super::{CopyWait, DraftNodes, EntryChange, OpenTree, TreeDraft, TreePath, Trees};
 use crate::{Result, error::FsError};
 
 const CONCURRENT_READS: usize = 64;
@@ -71,6 +71,26 @@ impl Trees {
             root if root == link.cid => Ok(link),
             root => nodes.link_to(root, None).await,
         }
+    }
+
+    /// Moves the modes that `change` records in attributes into its nodes, for a tree that has no attribute tree.
+    pub(crate) async fn put_modes_in_change(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        change: &mut EntryChange,
+        replicas: u8,
+    ) -> Result<()> {
+        let [old, new] = std::mem::take(&mut change.attributes).map(|link| link.map(|link| link.cid));
+        let modes = recorded_modes(nodes, new, &[]).await?;
+        if let Some(link) = &mut change.content.new {
+            let root = self.put_modes_in_nodes(nodes, link.cid, modes, replicas).await?;
+            if root != link.cid {
+                *link = nodes.link_to(root, None).await?;
+            }
+        } else if let (None, [(_, mode)]) = (change.modes[1], &modes[..]) {
+            change.modes = [(old == new).then_some(*mode), Some(*mode)];
+        }
+        Ok(())
     }
 
     /// Gives the `modes` to those entries of the tree at `root` that have none, stores the new nodes on this machine,

@@ -9,119 +9,35 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
+use p2p_node_store::StoreError;
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, Worker, WorkerPlan};
 use p2p_protocol::{
-    Cid, PeerId,
+    Cid,
     catalogue::{EntryKey, Publication, Timeline, VersionParent},
-    dag::{ChildLink, DirectoryEditor},
+    dag::DirectoryEditor,
     replication::LocalTime,
 };
-use serde::{Deserialize, Serialize};
 
 use super::{
     commit::{CommitTarget, EditSource, NewVersion, VersionChoices, VersionCommit},
     hooks::RetentionRule,
     receipt::Receipt,
+    unsettled::{UnsettledChanges, UnsettledVersion},
     volume::{Publisher, Volume},
 };
 use crate::{
     Result,
     error::FsError,
-    names::notices::FsNotice,
-    records::KeyedByName as _,
-    trees::{CopyWait, PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
+    names::{notices::FsNotice, opening::EditableTree},
+    trees::{CopyWait, EntryChange, Placed, TreeEdit, TreeRoots, entry_changes},
 };
-
-const UNSETTLED: RecordTable<UnsettledRecord> = RecordTable::json(RecordKind::Unsettled)
-    .decoded_by(|_, value| serde_json::from_slice(value).ok().filter(UnsettledRecord::is_valid));
-pub(crate) const FORMATS: StoredFormats = &[&UNSETTLED];
 
 /// How long to wait for gossip to deliver a concurrent edit from another machine.
 const GOSSIP_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of unsettled versions per name: nine hours of continuous writes to a drive without a quorum. Beyond
 /// that the oldest are forgotten, and a head that lacks them becomes a conflict.
 const MAX_UNSETTLED: usize = 4096;
-/// Maximum bytes of paths per record. After JSON escaping, this plus one more path fits the 64 KiB limit of a value.
-const RECORD_PATH_BYTES: usize = 4096;
-
-/// An edit published by this machine that the real head may not contain.
-#[derive(Clone, Debug)]
-pub(crate) struct UnsettledVersion {
-    /// Orders the records of a name.
-    sequence: u64,
-    root: Cid,
-    /// The version that was edited: its publisher, number and root.
-    base: (PeerId, u64, Cid),
-    is_on_disk: bool,
-    /// When it was published.
-    since: LocalTime,
-}
-
-impl UnsettledVersion {
-    /// Returns whether `head` of `line` is or replaces the version that this machine, `local`, has edited.
-    fn has_base_in(&self, line: &Timeline, head: &Publication, local: PeerId) -> bool {
-        let (publisher, number, root) = self.base;
-        // A base from a restored data directory may have been renumbered since, so it is found by its root.
-        let edit = line.by(local).find(|own| own.root == self.root).map_or(u64::MAX, |own| own.version);
-        let equal = line.by(publisher).filter(|of| of.root == root && (number..edit).contains(&of.version));
-        if let Some(found) = equal.map(|of| of.version).min() {
-            return head.contains(&publisher, found);
-        }
-        // Without a version of that root, the number identifies the base, unless a different version now has it.
-        let is_other = |of: &Publication| of.version == number && of.root != root && of.lineage.revision.is_none();
-        head.contains(&publisher, number) && !line.by(publisher).filter(|of| of.is_content()).any(is_other)
-    }
-}
-
-/// A part of the changes of a provisional version. Each part repeats the fields of the version.
-#[derive(Serialize, Deserialize)]
-struct UnsettledRecord {
-    name: String,
-    sequence: u64,
-    root: String,
-    base: (String, u64, String),
-    /// When the version was published, in seconds of running time.
-    #[serde(default)]
-    since: u64,
-    /// Each path with its old and its new link.
-    changes: Vec<(TreePath, RecordedLink, RecordedLink)>,
-}
-
-impl UnsettledRecord {
-    fn version(&self) -> Option<UnsettledVersion> {
-        let base = (self.base.0.parse().ok()?, self.base.1, self.base.2.parse().ok()?);
-        Some(UnsettledVersion {
-            sequence: self.sequence,
-            root: self.root.parse().ok()?,
-            base,
-            is_on_disk: true,
-            since: LocalTime(self.since),
-        })
-    }
-
-    fn is_valid(&self) -> bool {
-        // Validate the links too: an unparsable new link would be treated as a deletion.
-        let mut links = self.changes.iter().flat_map(|(_, old, new)| [old, new]);
-        self.version().is_some() && links.all(|link| link.is_none() || recorded_link(link).is_some())
-    }
-}
-
-type RecordedLink = Option<(String, u64)>;
-
-fn recorded_link(link: &RecordedLink) -> Option<ChildLink> {
-    link.as_ref().and_then(|(cid, tsize)| Some(ChildLink { cid: cid.parse().ok()?, tsize: *tsize }))
-}
-
-/// Returns the unsettled versions that an earlier run left, in order within each name.
-pub(crate) fn load(store: &Store) -> Result<Vec<(String, UnsettledVersion)>, StoreError> {
-    let version = |(_, record): (_, UnsettledRecord)| record.version().map(|version| (record.name, version));
-    let mut versions: Vec<_> = UNSETTLED.readable_of(store, None)?.into_iter().filter_map(version).collect();
-    versions.dedup_by_key(|(name, version)| (name.clone(), version.sequence));
-    Ok(versions)
-}
 
 /// Returns whether `head` has the content of `version`, or replaces it.
 fn contains(head: &Publication, version: &Publication) -> bool {
@@ -178,86 +94,51 @@ impl Volume {
         publisher: &mut Publisher,
         base: &Publication,
         new: NewVersion,
-        changes: Option<Vec<PathChange>>,
+        changes: Vec<EntryChange>,
     ) -> Result<Publication> {
         let last = publisher.unsettled.last();
         let version = UnsettledVersion {
             sequence: now_milliseconds().max(last.map_or(0, |last| last.sequence + 1)),
             root: new.draft.root,
             base: (base.publisher, base.version, base.root),
+            attributes: [base.lineage.attributes, new.draft.attributes],
             is_on_disk: new.terms.is_provisional,
             since: LocalTime(self.writer.names().now()),
         };
         // If a crash prevents the publication, this record is removed at the next attempt to settle it.
         if version.is_on_disk {
-            self.save_changes(&version, changes.unwrap_or_default()).await?;
+            self.saved().save(&version, changes).await?;
         }
         let published = new.publish(&self.writer, VersionChoices::default()).await;
         match &published {
             Ok(_) => publisher.unsettled.push(version),
-            Err(_) => self.forget(vec![version]).await?,
+            Err(_) => self.saved().forget(vec![version]).await?,
         }
         let excess = publisher.unsettled.len().saturating_sub(MAX_UNSETTLED);
-        self.forget(publisher.unsettled.drain(..excess).collect()).await?;
+        self.saved().forget(publisher.unsettled.drain(..excess).collect()).await?;
         self.watch_unsettled();
         published
     }
 
-    fn record_key(&self, version: &UnsettledVersion, part: &[u8]) -> Bytes {
-        UNSETTLED.key(&self.name, &[&version.sequence.to_be_bytes(), part].concat())
-    }
-
-    async fn save_changes(&self, version: &UnsettledVersion, changes: Vec<PathChange>) -> Result<(), StoreError> {
-        let link = |link: Option<ChildLink>| link.map(|link| (link.cid.to_string(), link.tsize));
-        let (mut parts, mut bytes) = (vec![Vec::new()], 0);
-        for PathChange { path, old, new } in changes {
-            if bytes > RECORD_PATH_BYTES {
-                parts.push(Vec::new());
-                bytes = 0;
-            }
-            // The two links take about as much space as a 40-byte name after escaping.
-            bytes += 40 + path.iter().map(|name| name.len() + 1).sum::<usize>();
-            let last = parts.len() - 1;
-            parts[last].push((path, link(old), link(new)));
-        }
-        let (publisher, number, root) = version.base;
-        let record = |(part, changes): (u32, _)| {
-            let base = (publisher.to_string(), number, root.to_string());
-            let (name, sequence, root) = (self.name.clone(), version.sequence, version.root.to_string());
-            let record = UnsettledRecord { name, sequence, root, base, since: version.since.0, changes };
-            (self.record_key(version, &part.to_be_bytes()), Some(UNSETTLED.encode(&record)))
-        };
-        self.writer.deps.store.change_records((0..).zip(parts).map(record).collect()).await
+    fn saved(&self) -> UnsettledChanges<'_> {
+        UnsettledChanges { store: &self.writer.deps.store, name: &self.name }
     }
 
     /// Returns the changes of `versions`, of which `own` is the last, in order.
-    async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<PathChange>> {
+    async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<EntryChange>> {
         let tree = self.writer.names().open_version(own.clone())?;
-        let saved = UNSETTLED.list(&self.writer.deps.store, &UNSETTLED.key(&self.name, &[]))?;
-        let mut changes = Vec::new();
+        let (mut saved, mut changes) = (self.saved().changes()?, Vec::new());
         for version in versions {
-            if !version.is_on_disk {
-                let [old, new] = [version.base.2, version.root].map(|root| Cid { codec: tree.root().codec, ..root });
-                changes.extend(diff(&self.writer.trees().nodes(&tree), old, new).await?);
+            if version.is_on_disk {
+                changes.extend(saved.remove(&version.sequence).unwrap_or_default());
                 continue;
             }
-            let first = saved.partition_point(|(_, part)| part.sequence < version.sequence);
-            let parts = saved[first..].iter().map(|(_, part)| part).take_while(|of| of.sequence == version.sequence);
-            for (path, old, new) in parts.flat_map(|part| &part.changes) {
-                changes.push(PathChange { path: path.clone(), old: recorded_link(old), new: recorded_link(new) });
-            }
+            let [old, new] = [version.base.2, version.root].map(|root| Cid { codec: tree.root().codec, ..root });
+            let old = TreeRoots { content: old, attributes: version.attributes[0] };
+            let new = TreeRoots { content: new, attributes: version.attributes[1] };
+            changes.extend(Box::pin(entry_changes(&self.writer.trees().nodes(&tree), old, new)).await?);
         }
         Ok(changes)
-    }
-
-    async fn forget(&self, versions: Vec<UnsettledVersion>) -> Result<(), StoreError> {
-        let (store, mut removals) = (&self.writer.deps.store, Vec::new());
-        for version in versions.iter().filter(|version| version.is_on_disk) {
-            for record in UNSETTLED.each_readable(store, &self.record_key(version, &[])) {
-                removals.push((record?.0, None));
-            }
-        }
-        if removals.is_empty() { Ok(()) } else { store.change_records(removals).await }
     }
 
     /// Starts the task that settles this name's versions, unless it is already running.
@@ -290,7 +171,7 @@ impl Volume {
             // Find versions by root, because a data directory restored from a backup renumbers its versions.
             let found = shared.timelines().iter().find_map(|line| Some((line, self.own_version(line, last.root)?)));
             let Some((line, own)) = found else {
-                self.forget(publisher.unsettled.pop().into_iter().collect()).await?;
+                self.saved().forget(publisher.unsettled.pop().into_iter().collect()).await?;
                 continue;
             };
             let mut settled = publisher.unsettled.len();
@@ -302,7 +183,7 @@ impl Volume {
                     self.check_revived(&publisher.unsettled, line, own).await?;
                 }
             }
-            return Ok(self.forget(publisher.unsettled.drain(..settled).collect()).await?);
+            return Ok(self.saved().forget(publisher.unsettled.drain(..settled).collect()).await?);
         }
         Ok(())
     }
@@ -348,16 +229,29 @@ impl Volume {
         publisher: &mut Publisher,
         head: &Publication,
         own: &Publication,
-        changes: Result<Vec<PathChange>>,
+        changes: Result<Vec<EntryChange>>,
     ) -> Result<bool> {
-        let groups: Vec<_> = changes?.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
+        let changes = changes?;
         let head = self.writer.names().open_version(head.clone())?;
+        let groups = self.groups_for(&head, changes).await?;
         let committing = self.commit_edits(publisher, &head, &groups, CopyWait::default(), EditSource::Rebase(own));
         let receipt = Box::pin(committing).await?;
         let is_whole = receipt.placed.iter().all(Result::is_ok);
         let writer = self.writer.clone();
         drop(self.writer.deps.tasks.task(async move { writer.confirm(receipt, CopyWait::default()).await }));
         Ok(is_whole)
+    }
+
+    /// Returns the edits that replay `changes` on `head`, with one group for each change.
+    async fn groups_for(&self, head: &EditableTree, mut changes: Vec<EntryChange>) -> Result<Vec<Vec<TreeEdit>>> {
+        if self.writer.is_in_two_way(&head.head) {
+            let (trees, replicas) = (self.writer.trees(), head.head.replicas);
+            let nodes = trees.nodes(head);
+            for change in &mut changes {
+                Box::pin(trees.put_modes_in_change(&nodes, change, replicas)).await?;
+            }
+        }
+        Ok(changes.into_iter().map(EntryChange::into_group).collect())
     }
 
     /// Forwards the changes of `versions` to the new name, if they revived the old name of a renamed folder. Returns
@@ -377,11 +271,12 @@ impl Volume {
             return Ok(false);
         };
         let changes = self.changes_of(lacking, own).await?;
-        let groups: Vec<_> = changes.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
-        let receipt = match writer
-            .forward_edits(&writer.names().open_version(renamed)?, &groups, EditSource::Rebase(own))
-            .await
-        {
+        let renamed = writer.names().open_version(renamed)?;
+        let forwarding = async {
+            let groups = self.groups_for(&renamed, changes).await?;
+            writer.forward_edits(&renamed, &groups, EditSource::Rebase(own)).await
+        };
+        let receipt = match forwarding.await {
             Err(why) if writer.trees().is_lost(&why) => return Ok(false),
             forwarded => writer.confirm(forwarded?, CopyWait::default()).await,
         };
@@ -412,17 +307,25 @@ impl Volume {
         let tree = writer.names().open_version(own.clone())?;
         let mut nodes = writer.trees().nodes(&tree);
         let mut groups = Vec::new();
-        for change in self.changes_of(versions, own).await? {
-            match change.new {
-                Some(link) if !writer.is_stored(&nodes, &change.path, link, own.replicas).await? => {}
-                _ => groups.push(vec![TreeEdit::Swap(change)]),
+        for mut change in self.changes_of(versions, own).await? {
+            if let Some(link) = change.content.new
+                && !writer.is_stored(&nodes, &change.content.path, link, own.replicas).await?
+            {
+                continue;
             }
+            if let Some(link) = change.attributes[1]
+                && !writer.is_confirmed(&nodes, link, own.replicas).await?
+            {
+                change.attributes = [None; 2];
+            }
+            groups.push(change.into_group());
         }
         let empty = nodes.write(DirectoryEditor::default()).await?.cid;
-        let (nodes, root, _) = apply_groups(&nodes, empty, &groups, vec![Ok(Placed::default()); groups.len()]).await?;
+        let admitted = vec![Ok(Placed::default()); groups.len()];
+        let (nodes, roots, _) = writer.trees().apply_edits(&nodes, empty.into(), &groups, admitted, false).await?;
         let parent = VersionParent::Edit(Box::new(own.clone()));
         let mut commit = VersionCommit::new(writer, CommitTarget::editing(&tree, parent, CopyWait::default()));
-        let (draft, _) = commit.store(&nodes, root.into(), own.kind).await?;
+        let (draft, _) = commit.store(&nodes, roots, own.kind).await?;
         let new = commit.finish(draft, own.lineage.writer, true)?;
         // Keep only the new version, because the earlier ones are no longer readable.
         let choices = VersionChoices { rule: Some(RetentionRule::Exactly(1)), ..VersionChoices::default() };

@@ -20,9 +20,9 @@ use super::{
     Writer,
     commit::QueuedEdits,
     journal::{self, JournalEntry},
-    rebase::{self, UnsettledVersion},
     receipt::Receipt,
     two_way::{MergedState, StateShelving, acknowledged},
+    unsettled::{self, UnsettledVersion},
 };
 use crate::{
     Result,
@@ -113,7 +113,7 @@ impl Writer {
             state.has_publisher_task = true;
             state.journal.push_back(entry);
         }
-        for (name, version) in rebase::load(&self.deps.store)? {
+        for (name, version) in unsettled::load(&self.deps.store)? {
             volumes.entry(name).or_default().publisher.get_mut().unsettled.push(version);
         }
         for (name, mut shared) in volumes {

@@ -22,9 +22,7 @@ use crate::{
         opening::EditableTree,
         view::View,
     },
-    trees::{
-        CopyWait, DraftNodes, OpenTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff,
-    },
+    trees::{CopyWait, DraftNodes, OpenTree, PathChange, Placed, TreeEdit, confirm_root, diff, entry_changes},
     writer::{
         Writer,
         database_edits::keep_databases_whole,
@@ -318,12 +316,11 @@ impl Volume {
         let groups = &source
             .extend(&View::of(writer.names(), tree.clone()), &writer.trees().nodes(&tree), groups, &mut admitted)
             .await;
-        let (nodes, root, placed) = apply_groups(&writer.trees().nodes(&tree), tree.root(), groups, admitted).await?;
+        let (nodes, is_journalled) = (writer.trees().nodes(&tree), matches!(source, EditSource::Journal { .. }));
+        let (nodes, roots, placed) =
+            writer.trees().apply_edits(&nodes, tree.roots(), groups, admitted, is_journalled).await?;
         source.check_tried(writer, &placed)?;
-        let is_journalled = matches!(source, EditSource::Journal { .. });
-        let (nodes, attributes) =
-            writer.trees().edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed, is_journalled).await?;
-        let roots = TreeRoots { content: root, attributes };
+        let root = roots.content;
         let head = Box::new(tree.head.clone());
         let (sole_writer, parent) = match source {
             EditSource::Command(_) => (writer.names().own_claim(&head), VersionParent::Edit(head)),
@@ -371,8 +368,9 @@ impl Volume {
         let mut new = commit.finish(draft, sole_writer, is_fresh)?;
         new.terms.is_restore = source.is_restore();
         let is_command = matches!(source, EditSource::Command(_));
-        let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
-        new.replaced = source.replaced(&tree, changes.as_deref().unwrap_or_default());
+        let changed = if is_command { diff(&nodes, tree.root(), root).await? } else { Vec::new() };
+        new.replaced = source.replaced(&tree, &changed);
+        let changes = if is_fresh { Vec::new() } else { Box::pin(entry_changes(&nodes, tree.roots(), roots)).await? };
         let publication = self.publish_edit(publisher, &tree.head, new, changes).await?;
         if is_late && let Some(late) = &mut publisher.late {
             late.root = Some(publication.root);
@@ -411,7 +409,7 @@ impl Volume {
         let draft = PublicationDraft { parent, ..PublicationDraft::repeating(&head, 0) };
         let terms = VersionTerms { is_edit: true, is_provisional, is_restore: false, ..head.terms() };
         let new = NewVersion { draft, writer, terms, replaced: None };
-        Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
+        Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Vec::new()).await?))
     }
 
     /// Asks the peers for newer versions. Returns `true` if a quorum answered, so that no version can have been missed.

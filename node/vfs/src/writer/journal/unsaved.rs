@@ -129,17 +129,25 @@ impl Writer {
         link: ChildLink,
         replicas: u8,
     ) -> Result<bool> {
+        let is_stored = self.is_confirmed(nodes, link, replicas).await?;
+        if !is_stored {
+            let path = join_path(&nodes.name, path);
+            self.names().give_notice(FsNotice::Lost { name: nodes.name.clone(), path, at: self.names().now() }).await?;
+        }
+        Ok(is_stored)
+    }
+
+    /// Confirms the copies of everything below `link`. Returns `false` if a chunk is lost.
+    pub(crate) async fn is_confirmed(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        link: ChildLink,
+        replicas: u8,
+    ) -> Result<bool> {
         let job = self.trees().begin_job(CopyWait::default().replication(replicas)).await?;
         self.lend_reserve(&nodes.name, &job).await;
         match self.trees().confirm_in(nodes, link, &job).await {
-            Err(why) if self.trees().is_lost(&why) => {
-                drop(job);
-                let path = join_path(&nodes.name, path);
-                self.names()
-                    .give_notice(FsNotice::Lost { name: nodes.name.clone(), path, at: self.names().now() })
-                    .await?;
-                return Ok(false);
-            }
+            Err(why) if self.trees().is_lost(&why) => return Ok(false),
             confirmed => confirmed?,
         }
         job.finish().await?;
