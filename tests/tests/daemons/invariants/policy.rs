@@ -33,7 +33,7 @@ fn every_writer_inherits_the_policy_of_a_name() {
     cluster[0].run(["connect", &nas]).ok();
     cluster[0].wait_for_file("docs/text", Some("11"));
     // The machine has lost the folder's base. An add of equal content restores it, and makes no version.
-    save(&cluster[0], "docs", &folder, "11");
+    change(&cluster[0], &["add", "--name", "docs", utf8(&folder)]);
     save(&cluster[0], "docs", &folder, "12");
     cluster[1].wait_for_file("docs/text", Some("12"));
     cluster[1].get("docs", &work.join("copy"));
