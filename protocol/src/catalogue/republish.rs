@@ -82,9 +82,9 @@ pub fn republish(
     plan.publications
 }
 
-/// Returns a key that orders publications by timestamp, then by root.
-fn time_key(publication: &Publication) -> (u64, [u8; crate::cid::CID_BYTES]) {
-    (publication.time_milliseconds, publication.root.to_bytes())
+/// Returns a key that orders publications by timestamp. The number orders one copy's versions of the same millisecond.
+fn time_key(publication: &Publication) -> (u64, u64, [u8; crate::cid::CID_BYTES]) {
+    (publication.time_milliseconds, publication.version, publication.root.to_bytes())
 }
 
 /// The publications to issue, with the version number and floor of the last publication so far.
@@ -303,6 +303,17 @@ mod tests {
         let added = with_order(diary_version(21, 4, 4, 600), RepublishOrder::Newest(1));
         let plan = republish(&retained, 1, Other, vec![added]);
         assert_eq!((heads(&retained, &plan), numbers(&plan)), ([100, 500, 600].into(), vec![(5, 1, 600)]));
+    }
+
+    #[test]
+    fn versions_of_one_millisecond_keep_their_order() {
+        let retained = [diary_version(30, 1, 1, 100)];
+        for contents in [[20, 21], [21, 20]] {
+            let added = [1, 2].map(|number| diary_version(contents[number - 1], number as u64, 1, 500));
+            let displaced = added.iter().map(|added| with_order(added.clone(), RepublishOrder::ByTime)).collect();
+            let plan = republish(&retained, 1, Other, displaced);
+            assert_eq!(Vec::from_iter(plan.iter().map(|new| new.root)), added.map(|added| added.root));
+        }
     }
 
     /// A model node: either one of two running copies of a data directory, or the peer that both are connected to.
