@@ -131,6 +131,7 @@ impl FaultInjector<'_> {
         self.chaos.log.count("wipes");
         self.chaos.cluster.kill(node);
         self.record_damage(node);
+        self.chaos.model().mark_wiped(node);
         if let Err(error) = self.chaos.cluster.wipe(node, left) {
             self.chaos.log.violation("broken", format!("{node} cannot be wiped: {error}"));
         }

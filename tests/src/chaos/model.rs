@@ -72,12 +72,21 @@ pub struct ChaosModel {
     next: u64,
     /// Nodes that lost copies, each with the next add's sequence number at that time.
     damaged: BTreeMap<usize, u64>,
+    /// How often each node has lost its disk.
+    wipes: BTreeMap<usize, u32>,
 }
 
 impl ChaosModel {
     /// Creates an empty model of a network that keeps `copies` copies.
     pub fn new(copies: usize) -> Self {
-        Self { copies, contents: BTreeMap::new(), running: BTreeSet::new(), next: 0, damaged: BTreeMap::new() }
+        Self {
+            copies,
+            contents: BTreeMap::new(),
+            running: BTreeSet::new(),
+            next: 0,
+            damaged: BTreeMap::new(),
+            wipes: BTreeMap::new(),
+        }
     }
 
     /// Returns a content by number.
@@ -196,6 +205,16 @@ impl ChaosModel {
     /// Records that `node` lost copies.
     pub fn mark_damaged(&mut self, node: usize) {
         self.damaged.insert(node, self.next);
+    }
+
+    /// Records that `node` lost its disk.
+    pub fn mark_wiped(&mut self, node: usize) {
+        *self.wipes.entry(node).or_default() += 1;
+    }
+
+    /// Returns how often `node` has lost its disk.
+    pub fn wipes_of(&self, node: usize) -> u32 {
+        self.wipes.get(&node).copied().unwrap_or(0)
     }
 
     /// Returns whether all adds started before the last damage have finished. Such an add may have lost chunks, which

@@ -57,6 +57,9 @@ fn writer(chaos: &ChaosRun, mut rng: StdRng, number: u64) {
 
 /// Adds a content on `node`. Its number and the seed determine its bytes.
 pub fn add(chaos: &ChaosRun, content: u64, node: usize, name: Option<String>) {
+    // An add does not replace what its machine wrote on an earlier disk, so each disk uses its own names.
+    let wipes = chaos.model().wipes_of(node);
+    let name = name.map(|name| format!("{name}-{wipes}"));
     let seed = chaos.config.seed.wrapping_mul(1 << 32).wrapping_add(content);
     let mut rng = chaos.rng(content << 8);
     let source = chaos.scratch.join(format!("source-{content}"));
@@ -93,7 +96,9 @@ pub fn add(chaos: &ChaosRun, content: u64, node: usize, name: Option<String>) {
             let line = output.json_lines().into_iter().find(|line| line["cid"].is_string());
             let root = line.as_ref().and_then(|line| line["cid"].as_str().map(str::to_owned));
             let copies = line.as_ref().and_then(|line| line["replicas"]["min"].as_u64()).unwrap_or_default();
+            let has_new_disk = name.is_some() && chaos.model().wipes_of(node) != wipes;
             let outcome = match (output.code, &root) {
+                _ if has_new_disk => OpOutcome::Unknown,
                 (0, Some(_)) if copies >= COPIES as u64 => OpOutcome::Done,
                 // An isolated node succeeds as a network of one, and reports fewer copies.
                 (0 | 5, Some(_)) => OpOutcome::UnderReplicated,
