@@ -98,7 +98,8 @@ async fn links_of<S: ChunkSource>(
     trees: &mut [Option<TreeDraft<S>>; 2],
     change: &EntryChange,
 ) -> Result<[Option<ChildLink>; 2]> {
-    let (path, mut links) = (change.attribute_path(), [None; 2]);
+    let path = change.attribute_path();
+    let mut links = [None; 2];
     for (link, tree) in links.iter_mut().zip(trees) {
         let Some(tree) = tree else { continue };
         *link = tree.link(&path).await?;

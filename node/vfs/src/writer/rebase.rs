@@ -127,7 +127,8 @@ impl Volume {
     /// Returns the changes of `versions`, of which `own` is the last, in order.
     async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<EntryChange>> {
         let tree = self.writer.names().open_version(own.clone())?;
-        let (mut saved, mut changes) = (self.saved().changes()?, Vec::new());
+        let mut saved = self.saved().changes()?;
+        let mut changes = Vec::new();
         for version in versions {
             if version.is_on_disk {
                 changes.extend(saved.remove(&version.sequence).unwrap_or_default());
@@ -245,7 +246,8 @@ impl Volume {
     /// Returns the edits that replay `changes` on `head`, with one group for each change.
     async fn groups_for(&self, head: &EditableTree, mut changes: Vec<EntryChange>) -> Result<Vec<Vec<TreeEdit>>> {
         if self.writer.is_in_two_way(&head.head) {
-            let (trees, replicas) = (self.writer.trees(), head.head.replicas);
+            let trees = self.writer.trees();
+            let replicas = head.head.replicas;
             let nodes = trees.nodes(head);
             for change in &mut changes {
                 Box::pin(trees.put_modes_in_change(&nodes, change, replicas)).await?;

@@ -152,7 +152,8 @@ impl UnsettledChanges<'_> {
             attributes: BTreeMap::new(),
             modes: BTreeMap::new(),
         };
-        let (mut parts, mut bytes) = (vec![empty.clone()], 0);
+        let mut parts = vec![empty.clone()];
+        let mut bytes = 0;
         for change in changes {
             if bytes > RECORD_PATH_BYTES {
                 parts.push(empty.clone());

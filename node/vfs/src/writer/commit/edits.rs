@@ -316,7 +316,8 @@ impl Volume {
         let groups = &source
             .extend(&View::of(writer.names(), tree.clone()), &writer.trees().nodes(&tree), groups, &mut admitted)
             .await;
-        let (nodes, is_journalled) = (writer.trees().nodes(&tree), matches!(source, EditSource::Journal { .. }));
+        let nodes = writer.trees().nodes(&tree);
+        let is_journalled = matches!(source, EditSource::Journal { .. });
         let (nodes, roots, placed) =
             writer.trees().apply_edits(&nodes, tree.roots(), groups, admitted, is_journalled).await?;
         source.check_tried(writer, &placed)?;
