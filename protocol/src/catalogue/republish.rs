@@ -108,7 +108,8 @@ impl RepublishPlan<'_> {
     /// Adds the publications that restore `displaced`, all of which one copy wrote.
     fn restore(&mut self, mut displaced: Vec<DisplacedPublication>) {
         displaced.sort_by_key(|displaced| time_key(&displaced.publication));
-        let (retained, current) = (self.retained, self.current.clone());
+        let retained = self.retained;
+        let current = self.current.clone();
         // A removal or trash marker is republished only if it is known to be newer than all retained versions.
         let unordered = displaced.iter().filter(|displaced| {
             !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
@@ -126,7 +127,7 @@ impl RepublishPlan<'_> {
             .filter(|displaced| displaced.order == RepublishOrder::ByTime)
             .map(|displaced| &displaced.publication)
             .peekable();
-        let competitor = current.as_ref().filter(|_| !self.is_beside);
+        let competitor = if self.is_beside { None } else { current.as_ref() };
         if by_time.peek().is_some()
             && let Some(latest) = by_time.chain(competitor).max_by_key(|publication| time_key(publication))
             && self.top().is_some_and(|top| !top.has_same_content(latest))
@@ -178,9 +179,12 @@ impl RepublishPlan<'_> {
             _ => self.floor = floor_of(version, keep, self.floor),
         }
         // The publisher's other heads are listed by the current version, and a higher number alone would replace them.
-        let inherited = current.iter().filter(|_| publication.is_content()).flat_map(|current| &current.lineage.spares);
-        let inherited = inherited.filter(|spared| spared.0 == publication.place().0).rev();
-        lineage.spares.extend(inherited.take(MAX_SPARES.saturating_sub(lineage.spares.len())));
+        if publication.is_content()
+            && let Some(current) = current
+        {
+            let inherited = current.lineage.spares.iter().filter(|spared| spared.0 == publication.place().0).rev();
+            lineage.spares.extend(inherited.take(MAX_SPARES.saturating_sub(lineage.spares.len())));
+        }
         self.publications.push(Publication { version, floor: self.floor, lineage, ..publication.clone() });
     }
 }

@@ -179,7 +179,8 @@ impl UnsettledChanges<'_> {
     }
 
     pub(super) async fn forget(&self, versions: Vec<UnsettledVersion>) -> Result<(), StoreError> {
-        let (store, mut removals) = (self.store, Vec::new());
+        let store = self.store;
+        let mut removals = Vec::new();
         for version in versions.iter().filter(|version| version.is_on_disk) {
             for record in UNSETTLED.each_readable(store, &self.record_key(version, &[])) {
                 removals.push((record?.0, None));

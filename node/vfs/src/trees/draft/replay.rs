@@ -58,8 +58,8 @@ impl<S: ChunkSource> TreeDraft<S> {
                 continue;
             }
             // If both sides created a directory with this name, merge the two.
-            let added = match here.zip(new).filter(|_| old.is_none()) {
-                Some((here, new)) if self.nodes.is_directory(here).await? => {
+            let added = match (old, here, new) {
+                (None, Some(here), Some(new)) if self.nodes.is_directory(here).await? => {
                     self.nodes.entries(new.cid).await?.map(|entries| (new.cid, entries))
                 }
                 _ => None,
